@@ -8,9 +8,11 @@ import random
 import subprocess
 import sys
 import time
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import botocore.session
 from confluent_kafka import Consumer, Producer, TopicPartition
 from tests.crash.kill_load import CLIENT
 
@@ -57,6 +59,24 @@ class Tier:
             done.stdout.splitlines()[-1] if command == "verify" else done.stdout
         )
         return found
+
+
+def s3_client(bucket: Bucket) -> Any:
+    """Return a client of the bucket's server. The caller closes it."""
+    return botocore.session.get_session().create_client(
+        "s3",
+        "us-east-1",
+        endpoint_url=bucket["host_endpoint"],
+        aws_access_key_id=bucket["access_key"],
+        aws_secret_access_key=bucket["secret_key"],
+    )
+
+
+def list_keys(bucket: Bucket, prefix: str) -> list[str]:
+    """Return the keys of the objects under a prefix."""
+    with closing(s3_client(bucket)) as client:
+        pages = client.get_paginator("list_objects_v2").paginate(Bucket=bucket["bucket"], Prefix=prefix)
+        return [entry["Key"] for page in pages for entry in page.get("Contents", ())]
 
 
 def secret(bucket: Bucket) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import uuid
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -58,6 +59,17 @@ class Demo:
         found = self.kube.custom(self.namespace, "clusters", self.name)
         assert found is not None, f"the Cluster {self.namespace}/{self.name} is gone"
         return found
+
+    def flush(self) -> None:
+        """Request a flush, and wait until it is complete."""
+        request = uuid.uuid4().hex
+        annotations = {"strandline.io/flush": request}
+        self.kube.patch(self.namespace, "clusters", self.name, {"metadata": {"annotations": annotations}})
+
+        def is_flushed() -> bool:
+            return bool(self.cluster()["status"].get("flush", {}).get("completedRequest") == request)
+
+        wait_for(is_flushed, READY_S, "the flush", interval_s=1.0)
 
     def wait_until_ready(self, timeout_s: float = READY_S) -> None:
         """Wait until the Cluster is ready, all replicas are in sync, and all pods are ready and up to date."""

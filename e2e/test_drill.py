@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import time
 
-import botocore.session
 import pytest
 import yaml
 
 from e2e import installation
-from e2e.bucketed import PARTITIONS, cluster, produce, secret, topic
+from e2e.bucketed import PARTITIONS, cluster, list_keys, produce, secret, topic
 from e2e.demo import READY_S, Demo
 from e2e.environment import ROOT
 from e2e.kube import is_ready, wait_for
@@ -21,17 +20,9 @@ SHOP, DRILLS, NAME = "drill-source", "drills", "demo"
 RECORDS_PER_PARTITION = 1000
 
 
-@pytest.fixture
-def s3(operator, bucket):
-    client = botocore.session.get_session().create_client(
-        "s3",
-        "us-east-1",
-        endpoint_url=bucket["host_endpoint"],
-        aws_access_key_id=bucket["access_key"],
-        aws_secret_access_key=bucket["secret_key"],
-    )
-    yield client
-    client.close()
+@pytest.fixture(autouse=True)
+def remove_namespaces(operator):
+    yield
     for namespace in () if operator.environment.keep else (SHOP, DRILLS):
         installation.remove_namespace(operator, namespace)
 
@@ -96,7 +87,7 @@ def run_job(kube, name):
     return log
 
 
-def test_the_cron_job_passes_twice_and_leaves_nothing(operator, bucket, s3):
+def test_the_cron_job_passes_twice_and_leaves_nothing(operator, bucket):
     root = f"e2e-drill-{time.time_ns()}"
     cluster_id = start_source(operator, bucket, f"{root}/source")
     apply_cron_job(operator, bucket, root)
@@ -105,7 +96,6 @@ def test_the_cron_job_passes_twice_and_leaves_nothing(operator, bucket, s3):
         log = run_job(operator, name)
         assert f"checked: {PARTITIONS * RECORDS_PER_PARTITION} records" in log.replace(",", "")
         assert f"passed: cluster {cluster_id}" in log
-        pages = s3.get_paginator("list_objects_v2").paginate(Bucket=bucket["bucket"], Prefix=f"{root}/")
-        keys = [entry["Key"] for page in pages for entry in page["Contents"]]
+        keys = list_keys(bucket, f"{root}/")
         assert [key for key in keys if not key.startswith(own_prefixes)] == []
     assert is_ready(operator.custom(SHOP, "clusters", NAME))

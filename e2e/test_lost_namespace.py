@@ -25,7 +25,7 @@ import yaml
 
 from e2e import installation
 from e2e.bucketed import Bucket, Tier
-from e2e.demo import READY_S, Demo
+from e2e.demo import Demo
 from e2e.kube import Kube, is_ready, wait_for
 from e2e.live.applications import LIBRARIES, ROLES, TOPIC, TRANSACTIONAL_TOPIC, Applications, Value, Workload
 from e2e.live.timeline import time_of_day
@@ -95,7 +95,8 @@ def disaster(
     applications = Applications(kube, WORKLOAD)
     applications.start(folder, node="", racks=dict.fromkeys(LIBRARIES, ""))
 
-    _take_point(cluster)
+    # The flush takes a point with records of every client. The regular point would take five minutes.
+    cluster.flush()
     # The deletion can fall anywhere between two tails.
     time.sleep(POINT_AGE_S + random.uniform(0, TAIL_INTERVAL_S))
     promise, deleted_at = cluster.cluster()["status"]["restorePoint"], time.time()
@@ -120,17 +121,6 @@ def disaster(
         )
         assert max(history.acknowledged) > deleted_at - 2, f"{client} was not working at the deletion"
     return Disaster(promise, report, histories, restored, uploaded_count)
-
-
-def _take_point(cluster: Demo) -> None:
-    """Flush, so that a point has records of every client. The regular point would take five minutes."""
-    request = {"metadata": {"annotations": {"strandline.io/flush": "base"}}}
-    cluster.kube.patch(HOME, "clusters", CLUSTER, request)
-
-    def is_flushed() -> bool:
-        return bool(cluster.cluster()["status"].get("flush", {}).get("completedRequest") == "base")
-
-    wait_for(is_flushed, READY_S, "the flush", interval_s=1.0)
 
 
 def _count_uploaded(tier: Tier) -> int:

@@ -1,31 +1,32 @@
 """The production Cluster, with TLS between its brokers, is upgraded from the earlier version and rolled back.
 
+The steps are those of docs/guides/upgrade.md. Tails arrive with the new image, and are removed before the way back.
 The tests share the Cluster, and run in this order.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import pytest
 
 from e2e import documented, installation, operators
+from e2e.bucketed import Bucket, list_keys
 from e2e.environment import Release
-from e2e.kube import Kube
+from e2e.kube import Kube, wait_for
 from e2e.live.cluster import LiveCluster, own_installation, running
 from e2e.live.maintenance import roll
 from e2e.names import SYSTEM
-from e2e.production import CLUSTER, HOME, WITHOUT_TAILS
+from e2e.production import CLUSTER, HOME, WITHOUT_TAILS, WORKING_S
 
 pytestmark = pytest.mark.e2e
 
-# A broker of 0.5.0 exits right after its handover, so a Java producer may wait for its connection timeout of up to 12 s.
-STALL_S = 20.0
+WITH_TAILS = {"tiering_tail_interval_ms": 10_000}
 
 
 @pytest.fixture(scope="module")
 def live(
-    kube: Kube, bucket: dict[str, str], previous_release: Release, tmp_path_factory: pytest.TempPathFactory
+    kube: Kube, bucket: Bucket, previous_release: Release, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[LiveCluster]:
     with own_installation(kube):
         installation.install_image(kube, previous_release.image, previous_release.chart)
@@ -43,21 +44,36 @@ def _wait_for_operator(live: LiveCluster) -> None:
     live.cluster.wait_until_ready()
 
 
-def _roll_to(live: LiveCluster, image: str) -> None:
+def _has_tails(live: LiveCluster, bucket: Bucket) -> bool:
+    prefix = live.cluster.cluster()["spec"]["tiering"]["prefix"]
+    return any(key.endswith(".tail") for key in list_keys(bucket, f"{prefix}/"))
+
+
+def _roll_to(live: LiveCluster, image: str, settings: Mapping[str, object] = {}) -> None:
     assert live.cluster.cluster()["spec"].get("interBrokerEncryption", "Tls") == "Tls"
-    roll(live, {"image": image})
+    roll(live, {"image": image, "brokerConfig": dict(settings)})
     live.wait_for_aftermath()
     assert {pod.image for pod in live.cluster.brokers()} == {image}
 
 
-def test_the_upgrade_causes_no_error(live: LiveCluster) -> None:
+def test_the_upgrade_causes_no_error(live: LiveCluster, bucket: Bucket) -> None:
     with live.observing("upgrade") as report:
         containers = _containers(live)
         documented.run(live.kube.environment, "upgrade-operator")
         _wait_for_operator(live)
         assert _containers(live) == containers, "the new operator has restarted a broker"
-        _roll_to(live, live.kube.environment.image)
-    report.assert_unnoticed(STALL_S)
+        _roll_to(live, live.kube.environment.image, WITH_TAILS)
+        wait_for(lambda: _has_tails(live, bucket), WORKING_S, "a tail", interval_s=2.0)
+    report.assert_unnoticed()
+
+
+def test_turning_tails_off_removes_them(live: LiveCluster, bucket: Bucket) -> None:
+    with live.observing("tails off") as report:
+        roll(live, {"brokerConfig": WITHOUT_TAILS})
+        live.cluster.wait_until_ready()
+        live.cluster.flush()
+        assert not _has_tails(live, bucket)
+    report.assert_unnoticed()
 
 
 def test_the_way_back_causes_no_error(live: LiveCluster, previous_release: Release) -> None:
@@ -67,6 +83,4 @@ def test_the_way_back_causes_no_error(live: LiveCluster, previous_release: Relea
         live.kube.helm("rollback", installation.RELEASE, "1", "--namespace", SYSTEM, "--wait")
         _wait_for_operator(live)
         assert _containers(live) == containers, "the earlier operator has restarted a broker"
-    # Brokers of 0.5.0 report a stale name as a cut network and redirect consumers to it, so demotions and pauses pass.
-    assert not report.errors
-    assert not report.firing_alerts
+    report.assert_unnoticed()

@@ -214,7 +214,7 @@ def drill_of(shop: Shop, measured: Measured, measure: str) -> Iterator[Drill]:
     assert drill.newer_topic.consume(len(NEWER_RECORDS)) == list(NEWER_RECORDS)
     assert shop.has_newer_state()
     assert shop.demo.cluster()["status"]["clusterId"] == shop.cluster_id
-    _wait_for_flush(shop)
+    shop.demo.flush()  # The brokers write to the bucket again.
     assert condition(shop.demo.cluster(), "Stalled")["status"] == "False"
     remark = f"{load.summary}; {len(committed)} records in committed transactions"
     measured.note(measure, drill.resumed_after_s, remark)
@@ -328,20 +328,6 @@ def _create_as_velero_does(kube: Kube, obj: dict[str, Any]) -> None:
     except AssertionError as error:
         if "AlreadyExists" not in str(error):
             raise
-
-
-def _wait_for_flush(shop: Shop) -> None:
-    """Check that the brokers write to the bucket again."""
-    request = uuid.uuid4().hex
-    shop.kube.patch(
-        NAMESPACE, "clusters", CLUSTER, {"metadata": {"annotations": {"strandline.io/flush": request}}}
-    )
-
-    def is_flushed() -> bool:
-        flush = shop.demo.cluster()["status"].get("flush", {})
-        return (flush.get("request"), flush.get("phase")) == (request, "Complete")
-
-    wait_for(is_flushed, READY_S, "a flush")
 
 
 def _results(futures: dict[Any, Any]) -> list[Any]:

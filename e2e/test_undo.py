@@ -12,7 +12,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import botocore.session
 import pytest
 import yaml
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -20,7 +19,7 @@ from tests.crash.kill_load import CLIENT
 from tests.crash.transactions import read_all
 
 from e2e import documented, installation
-from e2e.bucketed import cluster, secret, topic
+from e2e.bucketed import cluster, s3_client, secret, topic
 from e2e.demo import READY_S, Demo
 from e2e.environment import ROOT
 from e2e.kube import condition, is_ready, wait_for
@@ -35,13 +34,7 @@ ORDERS = [b"order %d" % number for number in range(100)]
 @pytest.fixture
 def s3(operator, bucket):
     """Yield a client, and make `bucket` name a new bucket with versioning."""
-    client = botocore.session.get_session().create_client(
-        "s3",
-        "us-east-1",
-        endpoint_url=bucket["host_endpoint"],
-        aws_access_key_id=bucket["access_key"],
-        aws_secret_access_key=bucket["secret_key"],
-    )
+    client = s3_client(bucket)
     bucket["bucket"] = f"e2e-undo-{time.time_ns()}"
     client.create_bucket(Bucket=bucket["bucket"])
     client.put_bucket_versioning(Bucket=bucket["bucket"], VersioningConfiguration={"Status": "Enabled"})

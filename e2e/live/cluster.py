@@ -66,9 +66,9 @@ class Report:
         lines.append(f"alerts: firing {sorted(self.firing_alerts)}, pending {sorted(self.pending_alerts)}")
         return "\n  ".join([*lines, *dict.fromkeys(self.errors)])
 
-    def assert_unnoticed(self, stall_s: float = STALL_S) -> None:
+    def assert_unnoticed(self) -> None:
         """Check that neither an application nor an administrator had a reason to worry."""
-        stalled = [f"{name} stalled" for name, pause in self.pauses.items() if pause.duration_s >= stall_s]
+        stalled = [f"{name} stalled" for name, pause in self.pauses.items() if pause.duration_s >= STALL_S]
         findings = [*dict.fromkeys(self.errors), *self.demotions, *self.firing_alerts, *stalled]
         assert not findings, f"{self.name}: {findings}"
 
