@@ -8,6 +8,7 @@ import pytest
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 from tests.harness.operator.kubernetes.full_pod import FULL_POD
 from tests.real.servers.kubernetes_api import open_api
+from tests.real.waiting import HANG_TIMEOUT_S
 from tests.virtual.async_plugin import run_with
 
 from strandline_cluster.model import CLUSTER, Object, new_object
@@ -98,11 +99,23 @@ def test_a_late_write_changes_no_stateful_set(kubeconfig: str, namespace: str) -
         del made["metadata"]["ownerReferences"]  # to nobody, so it would be collected
         return made
 
+    async def scale(client: KubernetesClient, name: str) -> Object:
+        """Write with the current version, which a StatefulSet controller changes with each status."""
+        async with asyncio.timeout(HANG_TIMEOUT_S):
+            while True:
+                current = await client.get("StatefulSet", namespace, name)
+                assert current is not None
+                try:
+                    return await client.apply(wanted(5, current["metadata"]["resourceVersion"]))
+                except ApiRejection as rejection:
+                    if rejection.code != 409:
+                        raise
+
     async def scenario() -> None:
         client = KubernetesClient(open_api(kubeconfig))
         try:
             made = await client.apply(wanted(3, NO_VERSION))
-            scaled = await client.apply(wanted(5, made["metadata"]["resourceVersion"]))
+            scaled = await scale(client, made["metadata"]["name"])
             for version in (NO_VERSION, made["metadata"]["resourceVersion"]):
                 with pytest.raises(ApiRejection) as refusal:
                     await client.apply(wanted(3, version))

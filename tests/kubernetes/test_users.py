@@ -15,7 +15,6 @@ from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
 from tests.harness.kubernetes.accounts import as_account
 from tests.harness.kubernetes.brokers import Processes, controlled
-from tests.harness.operator.kubernetes.builders import cluster_of
 from tests.real import fast_yaml
 from tests.real.ports import reserve_ports
 from tests.real.servers.kubernetes_api import create_namespace, delete_namespace, open_api, post
@@ -34,6 +33,7 @@ from strandline_cluster.model import (
     CLUSTER_STATE,
     SECRET,
     USER,
+    Cluster,
     ClusterState,
     Object,
     new_object,
@@ -98,14 +98,16 @@ async def test_brokers_change_the_credentials_of_their_own_cluster_and_see_no_ot
 ) -> None:
     admin = open_api(kubeconfig)
     operator = await install_operator(admin, namespace)
-    blueprint = Blueprint(cluster_of({"listeners": [LISTENER]}), namespace, OperatorSettings(), 1)
+    own = KubernetesStore(admin, namespace)
+    # Without their owner, a garbage collector would delete the objects.
+    cluster = await own.create(CLUSTER, new_object(CLUSTER, "demo", {"listeners": [LISTENER]}))
+    blueprint = Blueprint(Cluster.from_object(cluster), namespace, OperatorSettings(), 1)
     async with as_account(admin, namespace, operator) as api:
         client = KubernetesClient(api)
         for obj in (service_account(blueprint), role(blueprint), role_binding(blueprint)):
             assert obj is not None
             await client.apply(obj)
         assert await client.create(credentials_secret(blueprint)) is not None
-    own = KubernetesStore(admin, namespace)
     await own.create(CLUSTER_STATE, ClusterState(cluster="demo").to_object())
     await own.create(SECRET, new_secret("other", {"password": "eA=="}))
     async with as_account(admin, namespace, "demo-broker") as api:
