@@ -82,15 +82,16 @@ async def create_namespace(api: KubernetesApi) -> str:
 
 async def delete_namespace(api: KubernetesApi, name: str) -> None:
     """Ask for the deletion; what is in it goes in the background, once no finalizer of a test keeps it."""
-    topics = f"/apis/strandline.io/v1alpha1/namespaces/{name}/topics"
-    for topic in (await when_served(partial(api.request, "GET", topics)))["items"]:
-        if topic["metadata"].get("finalizers"):
-            await api.request(
-                "PATCH",
-                f"{topics}/{topic['metadata']['name']}",
-                body=b'{"metadata": {"finalizers": null}}',
-                content_type=MERGE_PATCH,
-            )
+    for plural in ("topics", "clusters"):
+        collection = f"/apis/strandline.io/v1alpha1/namespaces/{name}/{plural}"
+        for obj in (await when_served(partial(api.request, "GET", collection)))["items"]:
+            if obj["metadata"].get("finalizers"):
+                await api.request(
+                    "PATCH",
+                    f"{collection}/{obj['metadata']['name']}",
+                    body=b'{"metadata": {"finalizers": null}}',
+                    content_type=MERGE_PATCH,
+                )
     await api.request("DELETE", f"/api/v1/namespaces/{name}")
 
 
