@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from tests.real.children import wait_until
 from tests.real.clients import topics
 from tests.real.clusters import BROKERS
 
@@ -11,7 +12,7 @@ from benchmarks import java_clients
 from benchmarks.experiment import FSYNC, Experiment, Row, System, Values, Workspace
 from benchmarks.experiments.cloud import measure_peak
 from benchmarks.housekeeping import production
-from benchmarks.housekeeping.cases import TOPIC, Points, Scale
+from benchmarks.housekeeping.cases import TOPIC, Scale, Tails
 from benchmarks.housekeeping.experiment import of_case
 from benchmarks.java_loads import PEAK
 
@@ -20,10 +21,12 @@ _SEGMENT_MIB = 4
 
 
 def _measure_peak(system: System, workspace: Workspace) -> Values:
-    with production.running(system, workspace, BROKERS, Points(_SCALE).broker_config()) as running:
+    with production.running(system, workspace, BROKERS, Tails(_SCALE).broker_config()) as running:
         deployment, tls = running.deployment, running.deployment.tls
         config = {"segment.bytes": str(_SEGMENT_MIB << 20)}
         topics.create(deployment.cluster, TOPIC, PEAK.shape.partitions, config)
+        running.flush()  # Tails begin after the first restore point.
+        wait_until(lambda: running.bucket.stored_tails > 0, "a tail")
         running.bucket.is_started = True
         with java_clients.services(tls.bootstrap, TOPIC, PEAK.shape, tls.certificate, tls.login) as clients:
             values = measure_peak(deployment, clients, workspace)
@@ -38,7 +41,7 @@ def _measure_peak(system: System, workspace: Workspace) -> Values:
 
 
 EXPERIMENTS = (
-    replace(of_case("points", _SCALE), name="production", suites={"page": (FSYNC,)}, limit_s=900),
+    replace(of_case("tails", _SCALE), name="production", suites={"page": (FSYNC,)}, limit_s=900),
     Experiment(
         name="production-peak",
         title="Highest throughput of the production configuration",
