@@ -12,6 +12,7 @@ import yaml
 from confluent_kafka import Consumer
 from confluent_kafka import TopicPartition as Place
 from tests.crash.kill_load import CLIENT
+from tests.real.clients.offsets import committed_offsets
 
 from e2e.bucketed import PARTITIONS, TOPIC, Bucket, Tier, cluster, produce, read_all, secret, topic
 from e2e.demo import Demo
@@ -118,7 +119,7 @@ def _committed(where: Demo, group: str) -> dict[int, int]:
     consumer = Consumer(CLIENT | {"bootstrap.servers": where.outside(), "group.id": group})
     try:
         asked = [Place(TOPIC, number) for number in range(PARTITIONS)]
-        return {found.partition: found.offset for found in consumer.committed(asked, timeout=60)}
+        return committed_offsets(consumer, asked, 60)
     finally:
         consumer.close()
 

@@ -17,6 +17,7 @@ import yaml
 from confluent_kafka import Consumer, Producer, TopicPartition
 from tests.crash.kill_load import CLIENT
 from tests.crash.transactions import read_all
+from tests.real.clients.offsets import committed_offsets
 
 from e2e import documented, installation
 from e2e.bucketed import cluster, s3_client, secret, topic
@@ -79,7 +80,7 @@ def consumer(server, group):
 
 def committed(server, group, name):
     with consumer(server, group) as client:
-        return client.committed([TopicPartition(name, 0)], READY_S)[0].offset
+        return committed_offsets(client, [TopicPartition(name, 0)], READY_S)[0]
 
 
 @contextlib.contextmanager

@@ -20,6 +20,7 @@ from pathlib import Path
 from confluent_kafka import KafkaException, Producer, TopicPartition
 from tests.crash.kill_load import CLIENT
 from tests.crash.transactions import await_ends, committed_reader, read_all
+from tests.real.clients.offsets import committed_offsets
 from tests.real.kafka.java_programs import JavaProgram
 
 TOPICS = ("requests", "debits", "credits", "lines", "counts")
@@ -128,7 +129,7 @@ def check_transfers(bootstrap: str, promised: set[int]) -> tuple[int, list[str]]
     requests, debits, credits = (read_topic(bootstrap, topic) for topic in TOPICS[:3])  # noqa: A001 - the topic's name
     with contextlib.closing(committed_reader(bootstrap, GROUP)) as consumer:
         partitions = [TopicPartition("requests", index) for index in range(PARTITIONS)]
-        offsets = {found.partition: found.offset for found in consumer.committed(partitions, TIMEOUT_S)}
+        offsets = committed_offsets(consumer, partitions, TIMEOUT_S)
     processed = [message for message in requests if message.offset() < offsets[message.partition()]]
     inputs, debited, credited = (
         [json.loads(message.value()) for message in messages] for messages in (processed, debits, credits)

@@ -34,6 +34,7 @@ from confluent_kafka import (
 from tests.crash.real_records import Digests
 from tests.crash.tiering_run import TOPIC, create_topic, write
 from tests.crash.tiering_run import Outcome as Written
+from tests.real.clients.offsets import committed_offsets
 from tests.real.dev_cluster import DevCluster
 
 from strandline_tiered.protocol.newest_objects import load_newest_offsets
@@ -130,7 +131,7 @@ def committed(bootstrap: str, group: str) -> dict[int, int]:
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": group})
     try:
         asked = [TopicPartition(TOPIC, number) for number in range(PARTITIONS)]
-        return {found.partition: found.offset for found in consumer.committed(asked, timeout=30)}
+        return committed_offsets(consumer, asked, 30)
     finally:
         consumer.close()
 

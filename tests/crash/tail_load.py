@@ -21,6 +21,7 @@ from confluent_kafka import KafkaError, Message, Producer, TopicPartition
 from tests.crash.kill_load import CLIENT
 from tests.crash.point_load import TIMEOUT_S
 from tests.crash.transactions import committed_reader, read_all
+from tests.real.clients.offsets import committed_offsets
 from tests.real.waiting import wait_for
 
 TOPIC, GROUP = "orders", "shipping"
@@ -121,11 +122,10 @@ def read_contents(bootstrap: str, partitions: int) -> Contents:
     """Read the topic and the group's offsets, while the clients are not running."""
     messages = read_all(bootstrap, TOPIC, partitions)
     with contextlib.closing(committed_reader(bootstrap, GROUP)) as consumer:
-        offsets = consumer.committed([TopicPartition(TOPIC, index) for index in range(partitions)], TIMEOUT_S)
-    return Contents(
-        {(message.partition(), message.offset()): message.value().decode() for message in messages},
-        {position.partition: position.offset for position in offsets},
-    )
+        requested = [TopicPartition(TOPIC, index) for index in range(partitions)]
+        offsets = committed_offsets(consumer, requested, TIMEOUT_S)
+    values = {(message.partition(), message.offset()): message.value().decode() for message in messages}
+    return Contents(values, offsets)
 
 
 if __name__ == "__main__":
