@@ -30,6 +30,7 @@ _GENERATED_BLOCK = re.compile(r"(?<=<!-- generated: benchmarks -->\n).*?(?=<!-- 
 _SYSTEMS = ("Fsync", "Replicated", "Kafka")
 _CLEAR_RATIO = 1.1
 _HEADLINE_JIT_SHARES = {
+    "rate of small records": "small-records.Kafka.keyed_jit_percent",
     "throughput": "cloud.Kafka.peak_jit_percent",
     "CPU": "side-by-side.steady_jit_percent",
 }

@@ -96,8 +96,11 @@ def _read_counters(production: Production, pids: list[int]) -> Values:
     }
 
 
+_STATISTICS = ("p50", "p99", "p99.9", "max")
+
+
 def _latency_rows(key: str, title: str) -> Iterator[Row]:
-    for name in ("p50", "p99", "p99.9", "max"):
+    for name in _STATISTICS:
         yield Row(f"{key}_{name}_ms", f"{title}: {name}", "ms")
         yield Row(f"between_{key}_{name}_ms", f"{title}: {name} between tails", "ms")
     yield Row(f"{key}_count", f"{title}: samples", "count")
@@ -120,8 +123,8 @@ _ROWS = (
     Row("segments", "uploaded or merged segments", "count"),
     Row("points", "restore points", "count"),
     Row("tails", "tails", "count"),
-    Row("tail_p50_ms", "from a tail's time until it is stored: p50", "ms"),
-    Row("tail_max_ms", "from a tail's time until it is stored: max", "ms"),
+    *(Row(f"tail_{name}_ms", f"from a tail's time until it is stored: {name}", "ms") for name in _STATISTICS),
+    Row("tail_count", "from a tail's time until it is stored: samples", "count"),
     Row("iops", "requests to each volume", "IOPS"),
     Row("journals", "volumes with a journal", "count"),
     Row("machine_percent", "load of the machine", "%"),

@@ -76,23 +76,28 @@ def test_page_chart_and_readme_show_the_recorded_values_and_no_commit():
     files = generate({("cloud", "Kafka"): kafka, ("cloud", FSYNC.label): {"quiet_p50_ms": 12.3}})
     assert "| quiet | median, ms | 12 | - | 7.1 |" in files["benchmarks.md"]
     assert "Strandline 1.2.3" in files["benchmarks.md"]
-    assert "| 12 / - ms | 7.1 / - ms |" in files["../README.md"]
+    assert "| 12 / - ms | - / - ms | 7.1 / - ms |" in files["../README.md"]
     assert "old figures" not in files["../README.md"]
     assert {"12", "7.1"} <= set(ElementTree.fromstring(files["images/benchmarks/latency.svg"]).itertext())
     assert not any(HERE.commit in text for text in files.values())
 
 
 @pytest.mark.parametrize(
-    ("share", "statement"),
+    ("shares", "statement"),
     [
-        ({"steady_jit_percent": 4}, "was warm"),
-        ({"steady_jit_percent": 6}, "favors Strandline's CPU"),
-        ({}, "incomplete"),
+        ({}, "was warm"),
+        ({("side-by-side", "all"): {"steady_jit_percent": 6}}, "favors Strandline's CPU"),
+        ({("small-records", "Kafka"): {"keyed_jit_percent": 6}}, "favors Strandline's rate of small records"),
+        ({("side-by-side", "all"): {}}, "incomplete"),
     ],
 )
-def test_kafka_is_called_warm_only_if_each_jit_share_shows_it(share, statement):
-    cloud = {"peak_jit_percent": 1, "steady_jit_percent": 1}
-    assert statement in generate({("cloud", "Kafka"): cloud, ("side-by-side", "all"): share})["../README.md"]
+def test_kafka_is_called_warm_only_if_each_jit_share_shows_it(shares, statement):
+    warm = {
+        ("small-records", "Kafka"): {"keyed_jit_percent": 1},
+        ("cloud", "Kafka"): {"peak_jit_percent": 1, "steady_jit_percent": 1},
+        ("side-by-side", "all"): {"steady_jit_percent": 4},
+    }
+    assert statement in generate(warm | shares)["../README.md"]
 
 
 @pytest.mark.parametrize(
@@ -110,6 +115,17 @@ def test_a_latency_of_kafka_is_left_out_if_its_conditions_favor_strandline(kafka
         {("cloud", "Kafka"): prefixed("steady", kafka), ("cloud", REPLICATED.label): {"steady_p50_ms": 7}}
     )
     assert f"| steady | median, ms | - | 7 | {shown} |" in files["benchmarks.md"]
+
+
+def test_a_latency_of_kafka_is_shown_if_it_beats_only_the_slower_sync_mode():
+    files = generate(
+        {
+            ("cloud", FSYNC.label): {"steady_p50_ms": 240},
+            ("cloud", REPLICATED.label): {"steady_p50_ms": 7},
+            ("cloud", "Kafka"): prefixed("steady", {"p50_ms": 34, "jit_percent": 4, "machine_percent": 95}),
+        }
+    )
+    assert "| steady | median, ms | 240 | 7 | 34 |" in files["benchmarks.md"]
 
 
 def test_the_better_figure_is_bold_unless_both_look_the_same():
