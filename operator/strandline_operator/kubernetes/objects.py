@@ -653,9 +653,11 @@ def _environment(blueprint: Blueprint) -> list[dict[str, Any]]:
     if blueprint.same_version:
         node = {"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.nodeName"}}
         environment.append({"name": "STRANDLINE_NODE", "valueFrom": node})
-        if blueprint.passes_pod_address:
-            address = {"fieldRef": {"apiVersion": "v1", "fieldPath": "status.podIP"}}
-            environment.append({"name": POD_ADDRESS_VARIABLE, "valueFrom": address})
+    if blueprint.passes_pod_address:
+        # Every image gets this one. Without it, leaders redirect consumers to a new pod whose name is still cached.
+        address = {"fieldRef": {"apiVersion": "v1", "fieldPath": "status.podIP"}}
+        environment.append({"name": POD_ADDRESS_VARIABLE, "valueFrom": address})
+    if blueprint.same_version:
         # For `kubectl exec ... strandline produce`. An older broker would reject it as an unknown setting.
         environment.append({"name": "STRANDLINE_SERVER", "value": command_line_bootstrap(blueprint)})
     tiering = blueprint.cluster.spec.get("tiering") or {}

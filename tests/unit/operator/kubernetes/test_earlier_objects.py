@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from tests.harness.operator.kubernetes.builders import SETTINGS, broker_config, cluster_of, named
 
-from strandline_operator.kubernetes.blueprint import blueprint_of
+from strandline_operator.kubernetes.blueprint import POD_ADDRESS_VARIABLE, blueprint_of
 from strandline_operator.kubernetes.config_maps import mounted_config
 from strandline_operator.kubernetes.objects import children
 from strandline_operator.kubernetes.plan import key_of
@@ -37,6 +37,24 @@ def test_the_template_and_the_configuration_stay(case, image):
         assert broker_config(objects)["data"] == broker_config(case["objects"])["data"]
         assert key_of(broker_config(objects)) == ("ConfigMap", "demo-broker-config")
         assert "immutable" not in broker_config(objects)
+
+
+@pytest.mark.parametrize("operator_image", [SETTINGS.image, "example.org/strandline:2.0.0"])
+def test_another_image_gets_the_pod_address_only_with_its_next_restart(operator_image):
+    spec = {"image": "example.org/strandline:0.6.0"}
+    earlier = rebuilt(spec, SETTINGS, [])
+    # The operator of 0.6.0 passed the address only to its own image.
+    container = template(earlier)["spec"]["containers"][0]
+    container["env"] = [entry for entry in container["env"] if entry["name"] != POD_ADDRESS_VARIABLE]
+    settings = replace(SETTINGS, image=operator_image)
+
+    upgraded = rebuilt(spec, settings, earlier)
+    assert template(upgraded) == template(earlier)
+
+    changed = rebuilt(spec | {"flush": "Replicated"}, settings, upgraded)
+    assert POD_ADDRESS_VARIABLE in {
+        entry["name"] for entry in template(changed)["spec"]["containers"][0]["env"]
+    }
 
 
 def test_a_new_image_for_tables_restarts_no_broker():
