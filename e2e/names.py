@@ -7,6 +7,8 @@ DEPLOYMENT = "strandline-operator"
 # The tests delete these namespaces. The last three are those of the docs and examples.
 TEST_NAMESPACES = (
     "strandline-autoscaling",
+    "strandline-drill-source",
+    "strandline-drills",
     "strandline-e2e",
     "strandline-gateway",
     "strandline-mirror",

@@ -16,7 +16,7 @@ from strandline_cluster.validation.quantity import format_time
 
 pytestmark = pytest.mark.e2e
 
-SHOP, DRILLS, NAME = "drill-source", "drills", "demo"
+SHOP, DRILLS, NAME = "strandline-drill-source", "strandline-drills", "demo"
 RECORDS_PER_PARTITION = 1000
 
 
