@@ -28,7 +28,15 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, Message, Producer, TopicPartition
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Message,
+    Producer,
+    TopicPartition,
+)
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 SECRET, TOPIC, PARTITIONS, TIMEOUT_S = Path("/var/run/kafka"), "shop.orders", 4, 60.0
@@ -40,6 +48,11 @@ SETTINGS: dict[str, Any] = {
     **{f"sasl.{name}": (SECRET / name).read_text() for name in ("username", "password")},
     "ssl.ca.pem": (SECRET / "ca.crt").read_text(),
 }
+COORDINATOR_ERRORS = (
+    KafkaError.NOT_COORDINATOR,
+    KafkaError.COORDINATOR_NOT_AVAILABLE,
+    KafkaError.COORDINATOR_LOAD_IN_PROGRESS,
+)
 
 
 def create() -> str:
@@ -164,9 +177,21 @@ def offsets(group: str, topic: str) -> list[int]:
     """Leave out the partitions without a committed offset."""
     with closing(Consumer(SETTINGS | {"group.id": group})) as consumer:
         partitions = consumer.list_topics(topic, TIMEOUT_S).topics[topic].partitions
-        committed = consumer.committed([TopicPartition(topic, number) for number in partitions], TIMEOUT_S)
+        committed = _committed_offsets(consumer, [TopicPartition(topic, number) for number in partitions])
     assert not any(partition.error for partition in committed), committed
     return [partition.offset for partition in committed if partition.offset >= 0]
+
+
+def _committed_offsets(consumer: Consumer, partitions: list[TopicPartition]) -> list[TopicPartition]:
+    """Retry while the coordinator moves, as it does after a restore. librdkafka leaves that to its caller."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while True:
+        try:
+            return consumer.committed(partitions, TIMEOUT_S)
+        except KafkaException as error:
+            if error.args[0].code() not in COORDINATOR_ERRORS or time.monotonic() > deadline:
+                raise
+            time.sleep(0.2)
 
 
 def reconnect() -> dict[str, Any]:
