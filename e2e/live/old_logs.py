@@ -51,5 +51,4 @@ def write_old_logs(cluster: Demo) -> None:
 
 
 def _data_directory(cluster: Demo, pod: str) -> Path:
-    (identity,) = volume_path(cluster.kube, f"data-{pod}").rglob("meta.json")
-    return identity.parent
+    return volume_path(cluster.kube, f"data-{pod}") / "data"
