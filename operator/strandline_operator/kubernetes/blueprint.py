@@ -464,8 +464,6 @@ class Blueprint:
 
     Brokers then write the lost objects back, for which they need additional permissions.
     """
-    passes_pod_address: bool = True
-    """False while an existing template lacks `POD_ADDRESS_VARIABLE` and has no other reason to change."""
     blocks_evictions: bool = False
     """Whether no broker may be evicted now (see `controller.brokers.stops`)."""
     accounts_in_use: frozenset[str] = frozenset()
@@ -506,11 +504,7 @@ class Blueprint:
 
     @property
     def same_version(self) -> bool:
-        """Whether brokers run the operator's version, judged by the image's name and tag without its registry.
-
-        A broker of another version may fail to start with a setting that it does not know, so builders check this
-        before they add a newer setting.
-        """
+        """Whether brokers run the operator's version, judged by the image's name and tag without its registry."""
         return is_same_version(self.image, self.settings.image)
 
     @property
@@ -825,17 +819,16 @@ def _with_existing_template(
     if not are_all_ready and not running_image_has_tails:
         blueprint = _without_newer_leases(blueprint)
     settings_changed = recorded.settings != current.settings
-    operator_changed = recorded.operator != current.operator
+    # Only an earlier operator writes a template without this variable. That operator may have had the same tag.
+    is_earlier_template = not _has_variable(pod_spec, POD_ADDRESS_VARIABLE)
+    operator_changed = recorded.operator != current.operator or is_earlier_template
     retained = None
-    passes_pod_address = True
     if not recorded.same_cluster(current):
         origin = current
     elif settings_changed or (operator_changed and _applies_new_operator(blueprint, config_map)):
         origin = replace(recorded, settings=current.settings, operator=current.operator, cause=_BY_OPERATOR)
     else:
         origin = recorded
-        # An operator that was upgraded under the same tag generates the template again, and must restart no broker either.
-        passes_pod_address = _has_variable(pod_spec, POD_ADDRESS_VARIABLE)
         if operator_changed:
             # An upgrade of the operator alone must not restart brokers.
             retained = _retained_spec(stateful_set, config_map)
@@ -848,7 +841,6 @@ def _with_existing_template(
         settings=replace(blueprint.settings, rack_keys=rack_keys),
         template_size=_template_size(set_spec),
         retained=retained,
-        passes_pod_address=passes_pod_address,
         origin=str(replace(origin, spec=current.spec, image=image)),
     )
 

@@ -29,7 +29,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from strandline_cluster.access.user_credentials import credentials_secret_name, new_credentials_secret
-from strandline_cluster.bucket.bucket_spec import AZURE, S3, SECRET_KEYS, provider_of, url_of
+from strandline_cluster.bucket.bucket_spec import AZURE, SECRET_KEYS, provider_of, url_of
 from strandline_cluster.model import GROUP, Object, cluster_state_name
 from strandline_operator.kubernetes.addresses import (
     ANNOTATION_PLACEMENT,
@@ -163,7 +163,7 @@ def broker_settings(blueprint: Blueprint) -> dict[str, Any]:
         "placement_wait_ms": PLACEMENT_WAIT_MS if needs_placement(blueprint) else 0,
         "termination_message_file": TERMINATION_MESSAGE_FILE,
     }
-    if blueprint.cluster.spec.get("interBrokerEncryption") == "None" and blueprint.same_version:
+    if blueprint.cluster.spec.get("interBrokerEncryption") == "None":
         settings["inter_broker_encryption"] = False
     if (blueprint.cluster.spec.get("rack") or {}).get("followerReads"):
         settings["replica_selector_class"] = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
@@ -234,19 +234,11 @@ def tiering_settings(blueprint: Blueprint) -> dict[str, str]:
         settings["tiering_encryption_type"] = encryption["type"]
         if "keyId" in encryption:
             settings["tiering_encryption_key_id"] = encryption["keyId"]
-    if tiering.get("credentialsSecret") and _reads_key_files(blueprint):
+    if tiering.get("credentialsSecret"):
         settings["tiering_credentials_directory"] = BUCKET_KEYS_DIRECTORY
     if tiering.get("caBundle"):
         settings["tiering_ca_file"] = f"{BUCKET_CA_DIRECTORY}/{BUCKET_CA_FILE}"
     return settings
-
-
-def _reads_key_files(blueprint: Blueprint) -> bool:
-    """Return whether the brokers' image is known to read the bucket's credentials from mounted files.
-
-    An image of another version may expect S3 keys in environment variables instead, which `_environment` then sets.
-    """
-    return blueprint.same_version or provider_of(blueprint.cluster.spec.get("tiering") or {}) != S3
 
 
 def identity_labels(tiering: Mapping[str, Any]) -> dict[str, str]:
@@ -650,24 +642,15 @@ def _environment(blueprint: Blueprint) -> list[dict[str, Any]]:
         {"name": f"STRANDLINE_{key.upper()}", "value": value.replace("$", "$$")}
         for key, value in tiering_settings(blueprint).items()
     ]
-    if blueprint.same_version:
-        node = {"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.nodeName"}}
-        environment.append({"name": "STRANDLINE_NODE", "valueFrom": node})
-    if blueprint.passes_pod_address:
-        # Every image gets this one. Without it, leaders redirect consumers to a new pod whose name is still cached.
-        address = {"fieldRef": {"apiVersion": "v1", "fieldPath": "status.podIP"}}
-        environment.append({"name": POD_ADDRESS_VARIABLE, "valueFrom": address})
-    if blueprint.same_version:
-        # For `kubectl exec ... strandline produce`. An older broker would reject it as an unknown setting.
-        environment.append({"name": "STRANDLINE_SERVER", "value": command_line_bootstrap(blueprint)})
-    tiering = blueprint.cluster.spec.get("tiering") or {}
-    secret = (tiering.get("credentialsSecret") or {}).get("name")
-    if secret and not _reads_key_files(blueprint):
-        # An image of another version may not read the mounted keys, so it gets the S3 key pair as variables.
-        environment += [
-            {"name": key, "valueFrom": {"secretKeyRef": {"name": secret, "key": key}}}
-            for key in SECRET_KEYS[S3][:2]
-        ]
+    node = {"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.nodeName"}}
+    address = {"fieldRef": {"apiVersion": "v1", "fieldPath": "status.podIP"}}
+    # Keep this order, because another one changes existing templates and restarts their brokers.
+    environment += [
+        {"name": "STRANDLINE_NODE", "valueFrom": node},
+        {"name": POD_ADDRESS_VARIABLE, "valueFrom": address},
+        # For `kubectl exec ... strandline produce`.
+        {"name": "STRANDLINE_SERVER", "value": command_line_bootstrap(blueprint)},
+    ]
     return environment
 
 

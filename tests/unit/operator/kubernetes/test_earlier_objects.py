@@ -4,6 +4,7 @@
 """
 
 import json
+from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from strandline_operator.kubernetes.objects import children
 from strandline_operator.kubernetes.plan import key_of
 
 CASES = json.loads((Path(__file__).with_name("golden") / "written-by-0.3.0.json").read_text(encoding="utf-8"))
+TIERING = {"bucket": "s3://events", "credentialsSecret": {"name": "bucket-keys"}}
 
 
 def rebuilt(spec, settings, objects):
@@ -25,6 +27,14 @@ def rebuilt(spec, settings, objects):
 
 def template(objects):
     return named(objects, "StatefulSet", "demo-broker")["spec"]["template"]
+
+
+def container(objects):
+    return template(objects)["spec"]["containers"][0]
+
+
+def variable_names(objects):
+    return [variable["name"] for variable in container(objects)["env"]]
 
 
 @pytest.mark.parametrize("case", CASES)
@@ -39,22 +49,37 @@ def test_the_template_and_the_configuration_stay(case, image):
         assert "immutable" not in broker_config(objects)
 
 
+@pytest.mark.parametrize("case", CASES)
+def test_a_template_with_the_pod_address_is_generated_again_without_a_change(case):
+    objects = deepcopy(case["objects"])
+    address = {"fieldRef": {"apiVersion": "v1", "fieldPath": "status.podIP"}}
+    position = variable_names(objects).index("STRANDLINE_NODE") + 1
+    container(objects)["env"].insert(position, {"name": POD_ADDRESS_VARIABLE, "valueFrom": address})
+    assert template(rebuilt(case["spec"], SETTINGS, objects)) == template(objects)
+
+
+def test_the_previous_image_gets_the_same_settings_and_variables_as_the_current_one():
+    spec = {"interBrokerEncryption": "None", "tiering": TIERING}
+    current = rebuilt(spec, SETTINGS, [])
+    previous = rebuilt(spec | {"image": "example.org/strandline:0.6.0"}, SETTINGS, [])
+    assert container(previous)["env"] == container(current)["env"]
+    assert broker_config(previous)["data"] == broker_config(current)["data"]
+
+
 @pytest.mark.parametrize("operator_image", [SETTINGS.image, "example.org/strandline:2.0.0"])
-def test_another_image_gets_the_pod_address_only_with_its_next_restart(operator_image):
+def test_another_image_gets_the_missing_variables_only_with_its_next_restart(operator_image):
     spec = {"image": "example.org/strandline:0.6.0"}
     earlier = rebuilt(spec, SETTINGS, [])
-    # The operator of 0.6.0 passed the address only to its own image.
-    container = template(earlier)["spec"]["containers"][0]
-    container["env"] = [entry for entry in container["env"] if entry["name"] != POD_ADDRESS_VARIABLE]
+    # The operator of 0.6.0 passed these variables only to its own image.
+    missing = {"STRANDLINE_NODE", POD_ADDRESS_VARIABLE, "STRANDLINE_SERVER"}
+    container(earlier)["env"] = [entry for entry in container(earlier)["env"] if entry["name"] not in missing]
     settings = replace(SETTINGS, image=operator_image)
 
     upgraded = rebuilt(spec, settings, earlier)
     assert template(upgraded) == template(earlier)
 
     changed = rebuilt(spec | {"flush": "Replicated"}, settings, upgraded)
-    assert POD_ADDRESS_VARIABLE in {
-        entry["name"] for entry in template(changed)["spec"]["containers"][0]["env"]
-    }
+    assert missing <= set(variable_names(changed))
 
 
 def test_a_new_image_for_tables_restarts_no_broker():

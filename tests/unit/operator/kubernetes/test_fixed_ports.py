@@ -71,7 +71,3 @@ def test_ports_that_would_have_no_effect_are_rejected(listener, message):
 def test_commands_in_a_pod_use_the_listener_that_needs_the_fewest_settings(listeners, port):
     server = broker_environment({"listeners": listeners})["STRANDLINE_SERVER"]
     assert server == f"demo-bootstrap.shop.svc:{port}"
-
-
-def test_brokers_of_another_version_do_not_get_the_address():
-    assert "STRANDLINE_SERVER" not in broker_environment({"image": "registry.example/strandline:old"})

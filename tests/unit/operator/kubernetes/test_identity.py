@@ -45,23 +45,13 @@ def test_no_secret_of_the_bucket_is_in_the_environment() -> None:
     assert environment["STRANDLINE_TIERING_REGION"]["value"] == "$$(HOME)", "Kubernetes puts nothing into it"
 
 
-@pytest.mark.parametrize(
-    ("image", "mounted"),
-    [
-        ("example.org/strandline:1.2.3", True),
-        ("mirror/strandline:1.2.3", True),
-        ("example.org/strandline:1.2.2", False),
-    ],
-)
-def test_brokers_of_another_version_get_the_keys_as_they_always_did(image: str, mounted: bool) -> None:
+@pytest.mark.parametrize("image", ["example.org/strandline:1.2.3", "example.org/strandline:1.2.2"])
+def test_brokers_of_every_version_read_the_keys_from_files(image: str) -> None:
     found = objects({"image": image, "tiering": {"bucket": "records", "credentialsSecret": {"name": "keys"}}})
     (container,) = pod_template(found)["spec"]["containers"]
-    names = {one["name"] for one in container["env"]}
-    assert ("AWS_SECRET_ACCESS_KEY" in names) is not mounted
+    assert "AWS_SECRET_ACCESS_KEY" not in {variable["name"] for variable in container["env"]}
     config = next(obj for obj in found if obj["kind"] == "ConfigMap")["data"]["broker.yaml"]
-    assert ("tiering_credentials_directory" in config) is mounted, (
-        "a key that they do not know would end them"
-    )
+    assert "tiering_credentials_directory" in config
 
 
 @pytest.mark.parametrize(
@@ -70,8 +60,7 @@ def test_brokers_of_another_version_get_the_keys_as_they_always_did(image: str, 
         ({}, False),
         ({"interBrokerEncryption": "Tls"}, False),
         ({"interBrokerEncryption": "None", "image": "mirror/strandline:1.2.3"}, True),
-        # An older version does not encrypt anyway, and would not start with a key that it does not know.
-        ({"interBrokerEncryption": "None", "image": "mirror/strandline:1.2.2"}, False),
+        ({"interBrokerEncryption": "None", "image": "mirror/strandline:1.2.2"}, True),
     ],
 )
 def test_brokers_encrypt_unless_the_cluster_says_otherwise(spec: dict[str, Any], said: bool) -> None:

@@ -96,10 +96,8 @@ def test_no_secret_is_in_a_config_map_or_in_the_open(name: str) -> None:
     text = repr(children(blueprint))
     assert "s3cr3t" not in text
     assert secret["data"]["token"] not in text
-    for variable in pod_of(spec, settings)["containers"][0]["env"]:
-        if "SECRET" in variable["name"] or "KEY_ID" in variable["name"]:
-            assert "value" not in variable
-            assert variable["valueFrom"]["secretKeyRef"]["name"] == "bucket"
+    names = [variable["name"] for variable in pod_of(spec, settings)["containers"][0]["env"]]
+    assert not [name for name in names if name.startswith("AWS_")]
 
 
 @pytest.mark.parametrize("name", CASES)

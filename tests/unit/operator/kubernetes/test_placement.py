@@ -3,7 +3,6 @@ from __future__ import annotations
 import json
 from typing import Any
 
-import pytest
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_broker.config.broker import from_environment
@@ -76,19 +75,9 @@ def test_the_pod_address_is_in_a_variable_that_older_brokers_ignore() -> None:
     assert from_environment({POD_ADDRESS_VARIABLE: "10.0.0.7"}) == {"pod_address": "10.0.0.7"}
 
 
-@pytest.mark.parametrize("spec", [{}, {"image": "example.org/strandline:1.1.0"}])
-def test_a_broker_of_any_version_gets_its_pod_address(spec: dict[str, str]) -> None:
-    container = pod_template(blueprint_of_spec(spec))["spec"]["containers"][0]
-    assert POD_ADDRESS_VARIABLE in {variable["name"] for variable in container["env"]}
-
-
-def test_a_broker_learns_its_machine_unless_its_version_may_not_know_the_setting() -> None:
-    def variables(**spec: Any) -> set[str]:
-        container = pod_template(blueprint_of_spec(spec))["spec"]["containers"][0]
-        return {variable["name"] for variable in container["env"]}
-
-    assert "STRANDLINE_NODE" in variables()
-    assert "STRANDLINE_NODE" not in variables(image="example.org/strandline:1.1.0")
+def test_a_broker_learns_its_machine_and_its_address() -> None:
+    container = pod_template(blueprint_of_spec({}))["spec"]["containers"][0]
+    assert {"STRANDLINE_NODE", POD_ADDRESS_VARIABLE} <= {variable["name"] for variable in container["env"]}
 
 
 def test_a_node_port_is_reached_at_the_pods_own_node() -> None:
