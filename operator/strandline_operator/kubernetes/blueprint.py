@@ -21,6 +21,8 @@ the inputs from which its template was built (`Origin`). The operator compares t
 | only the operator's version, and the former one left out a setting of the spec | are generated again |
 | only the operator's version, otherwise | are copied from the existing objects (`RetainedSpec`) |
 
+A template without the pod's address also counts as a change of the version, because only earlier versions write one.
+
 **A broker must not be removed while it has replicas.** The StatefulSet shrinks only as far as `scaling.broker_count`
 allows, so only drained brokers are removed. Suspending a Cluster shrinks it to zero, and keeps every other object.
 
