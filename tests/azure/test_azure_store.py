@@ -60,7 +60,8 @@ def test_a_wrong_key_is_rejected_without_its_signature(azurite, tmp_path):
     (tmp_path / "AZURE_STORAGE_ACCOUNT_KEY").write_text("d3Jvbmc=")
 
     async def scenario():
-        with pytest.raises(Rejected, match=r"^get a: \w+ \(HTTP 403\)$"):
+        # Only the words of the server's explanation may follow. A signature is Base64, and ends with "=".
+        with pytest.raises(Rejected, match=r"^get a: \w+ \(HTTP 403\): [A-Za-z .]+$"):
             await open_store(azurite.url, str(tmp_path)).get("a")
 
     asyncio.run(scenario())
