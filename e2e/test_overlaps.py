@@ -243,6 +243,8 @@ def test_a_scale_up_beside_a_dead_broker_keeps_every_zone(live: LiveCluster) -> 
     slices = (kube.custom_objects.list_namespaced_custom_object, GROUP, VERSION, HOME, "partitionsets")
     with watching(note_placements, *slices):
         with _powered_off(live, victim.node):
+            # A new broker can start before the victim's Lease expires, and the plan would then include the victim.
+            _wait_for_condition(live, "Reconciling", "2 of 3 brokers run")
             _scale(live, 4)
             wait_for(has_planned_without_victim, READY_S, "a Rebalance during the outage", interval_s=2.0)
             assert live.cluster.broker(3).node == SPARE_NODE
