@@ -30,6 +30,8 @@ from tests.real.systems import Kafka
 pytestmark = pytest.mark.foreign
 FRAMEWORKS = ("streams", "connect")
 EXPECTED = {"healthy": [], "backlog": [], "stuck": ["StuckPartition"], "loop": ["RepeatedRebalances"]}
+# A failed thread of Streams stays in its group, so the next rebalance waits 45 s for that member's session to expire.
+SIDE_EFFECTS = {("streams", "loop"): ["StuckRebalance"]}
 BACKLOG_RECORDS = 100_000
 MAX_RECORDS_PER_SECOND = 100
 DEADLINE_S = 420
@@ -91,6 +93,15 @@ def reasons(description: dict[str, Any]) -> list[str]:
     return [finding["reason"] for finding in description["diagnosis"]["findings"]]
 
 
+def causes(history: History, framework: str, case: str) -> list[list[str]]:
+    """Return the reasons in each description of a group, without the expected side effects."""
+    side_effects = SIDE_EFFECTS.get((framework, case), [])
+    return [
+        [reason for reason in reasons(description) if reason not in side_effects]
+        for description in history[framework, case]
+    ]
+
+
 def observe(cluster: Cluster, topics: dict[str, str], history: History) -> None:
     items = json.loads(strandline("groups", "describe", "-o", "json", "--server", cluster.bootstrap))["items"]
     by_name = {item["group"]: item for item in items}
@@ -102,8 +113,8 @@ def observe(cluster: Cluster, topics: dict[str, str], history: History) -> None:
 
 
 def has_all_findings(history: History) -> bool:
-    troubled = [history[framework, case] for framework in FRAMEWORKS for case in ("stuck", "loop")]
-    return all(descriptions and reasons(descriptions[-1]) for descriptions in troubled)
+    troubled = [causes(history, framework, case) for framework in FRAMEWORKS for case in ("stuck", "loop")]
+    return all(series and series[-1] for series in troubled)
 
 
 def run_consumers(cluster: Cluster, folder: Path) -> History:
@@ -138,9 +149,9 @@ def test_each_cause_is_found_and_no_other_is_ever_named(cluster: Cluster, tmp_pa
     history = run_consumers(cluster, tmp_path)
     for framework in FRAMEWORKS:
         last = {case: history[framework, case][-1] for case in EXPECTED}
-        assert {case: reasons(description) for case, description in last.items()} == EXPECTED, framework
+        assert {case: causes(history, framework, case)[-1] for case in EXPECTED} == EXPECTED, framework
         for case, expected in EXPECTED.items():
-            assert [item for item in history[framework, case] if reasons(item) not in ([], expected)] == []
+            assert [named for named in causes(history, framework, case) if named not in ([], expected)] == []
         assert last["healthy"]["diagnosis"]["unknown"] == last["backlog"]["diagnosis"]["unknown"] == []
         lag = sum(partition["lag"] for partition in last["backlog"]["partitions"])
         assert last["backlog"]["diagnosis"]["secondsLeft"] > 0.8 * lag / MAX_RECORDS_PER_SECOND

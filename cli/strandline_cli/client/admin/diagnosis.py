@@ -484,7 +484,8 @@ def _stuck_rebalance(group: Group, awaited: Sequence[AwaitedMember]) -> Finding 
         f"{outcome} {name_client(first.client_id, first.host)} in at most {period(first.left_ms)}."
     )
     advice = (
-        "A consumer takes part only when it polls. Check its log for a call that hangs, or for a slow batch."
+        "A consumer takes part only when it polls. Check its log for a crash, a call that hangs, or a slow batch. "
+        "A consumer that has crashed is removed when its session expires."
     )
     member_ids = (member.member_id for member in group.members)
     member_id = next((full_id for full_id in member_ids if full_id.endswith(first.member_id_suffix)), None)
