@@ -69,7 +69,7 @@ def build_clients():
     if sys.platform != "linux" or not all(map(shutil.which, ("go", "kcat", "npm"))):
         pytest.skip("needs Linux, go, kcat and npm")
     java = program_command("TailTopic")
-    old_pom = PROGRAMS.with_name("zookeeper") / "pom.xml"
+    old_pom = Path(__file__).parent / "zookeeper" / "pom.xml"
     compile_program(PROGRAMS / "TailTopic.java", old_pom, OLDEST_JAVA)
     node = ["env", f"CONFORMANCE_NODE={node_environment(KAFKAJS)}", "node"]
     go_program = str(CACHE / "go-tail")
