@@ -411,7 +411,8 @@ def read_all(bootstrap: str, topic: str, partitions: int) -> list[Message]:
     """Read all committed records up to the first open transaction of each partition. Raises TimeoutError."""
     found = []
     left = set(range(partitions))
-    consumer = committed_reader(bootstrap, **{"enable.partition.eof": True})
+    # librdkafka reports the end only after an empty fetch, so a fetch must be shorter than the pause between two commits.
+    consumer = committed_reader(bootstrap, **{"enable.partition.eof": True, "fetch.wait.max.ms": 10})
     try:
         consumer.assign([TopicPartition(topic, p, 0) for p in left])
         deadline = time.monotonic() + STUCK_S
