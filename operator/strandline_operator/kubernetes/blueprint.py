@@ -18,7 +18,7 @@ the inputs from which its template was built (`Origin`). The operator compares t
 | a field of the spec that affects pods (not `replicas`, for example) | are generated again |
 | an operator setting that affects pods | are generated again |
 | only the operator's version, with `upgradePolicy: WithOperator` | are generated again |
-| only the operator's version, and the former one left out a setting of the spec | are generated again |
+| only the operator's version, and the former one left out the spec's settings for tails | are generated again |
 | only the operator's version, otherwise | are copied from the existing objects (`RetainedSpec`) |
 
 A template without the pod's address also counts as a change of the version, because only earlier versions write one.
