@@ -4,7 +4,7 @@ from __future__ import annotations
 
 SYSTEM = "strandline-system"
 DEPLOYMENT = "strandline-operator"
-# The tests delete these namespaces. The last three are those of the docs and examples.
+# The tests delete these namespaces. The last four are those of the docs and examples.
 TEST_NAMESPACES = (
     "strandline-autoscaling",
     "strandline-drill-source",
@@ -20,6 +20,7 @@ TEST_NAMESPACES = (
     "strandline-staging",
     "strandline-suspension",
     "shop",
+    "shop-restored",
     "billing",
     "kafka",
 )
