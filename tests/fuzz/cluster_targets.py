@@ -89,6 +89,7 @@ def saved_view(data: bytes) -> None:
 
 
 def damaged_view(data: bytes) -> None:
+    """The whole file. The fuzzer learns checksums from comparisons, so it also reaches the errors of `saved_view`."""
     ClusterCache("dev").from_bytes(data)
 
 
@@ -101,5 +102,5 @@ CLUSTER_TARGETS = (
     _object_target("topic-object", Topic.from_object, _TOPIC),
     _object_target("cluster-state", ClusterState.from_object, _STATE_OBJECT),
     Target("saved-view", saved_view, _REFUSALS, (orjson.dumps(_SAVED),)),
-    Target("damaged-view", damaged_view, (ValueError,), (ClusterCache("dev").to_bytes(),)),
+    Target("damaged-view", damaged_view, _REFUSALS, (ClusterCache("dev").to_bytes(),)),
 )

@@ -804,6 +804,7 @@ class ClusterCache:
         """Load the output of `to_bytes` and any appended changes.
 
         Raises ValueError if the data is corrupt, has another format or belongs to another cluster. Nothing is loaded then.
+        Raises `MALFORMED` if the checksums are right but a field is wrong.
         """
         header, newline, rest = data.partition(b"\n")
         body, *lines = rest.split(b"\n")
