@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 
 import jwt
@@ -26,7 +27,13 @@ KEY_SET = {"keys": [public(RSA_KEY, "rsa", alg="RS256"), public(EC_KEY, "ec"), p
 CLAIMS = {"iss": ISSUER, "aud": [AUDIENCE], "sub": NAME, "exp": NOW + 600, "nbf": NOW - 5, "iat": NOW - 5}
 
 
+@cache  # loading an RSA key validates it, which is slow
+def _signing_key(key: Any, algorithm: str) -> jwt.PyJWK:
+    return jwt.PyJWK(jwt.get_algorithm_by_name(algorithm).to_jwk(key, as_dict=True), algorithm)
+
+
 def token(*, key: Any = RSA_KEY, algorithm: str = "RS256", kid: str | None = "rsa", **claims: Any) -> str:
     """Return a token without `typ`, as the API server issues them. Claims that are None are omitted."""
     held = {name: value for name, value in {**CLAIMS, **claims}.items() if value is not None}
-    return jwt.encode(held, key, algorithm, headers={"typ": None, **({"kid": kid} if kid else {})})
+    headers = {"typ": None, **({"kid": kid} if kid else {})}
+    return jwt.encode(held, _signing_key(key, algorithm), algorithm, headers=headers)

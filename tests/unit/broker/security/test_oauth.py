@@ -106,7 +106,7 @@ def test_an_unknown_signing_key_is_rejected() -> None:
 def test_a_token_cannot_choose_how_it_is_checked() -> None:
     none = token().split(".")
     header = base64.urlsafe_b64encode(b'{"alg":"none","kid":"rsa"}').rstrip(b"=").decode()
-    modulus = KEY_SET["keys"][0]["n"]
+    modulus = jwt.PyJWK({"kty": "oct", "k": KEY_SET["keys"][0]["n"]})
     for forged in (f"{header}.{none[1]}.", jwt.encode(CLAIMS, modulus, "HS256", headers={"kid": "rsa"})):
         with pytest.raises(TokenRejected, match="not an accepted algorithm"):
             VERIFIER.verify(forged, NOW)
