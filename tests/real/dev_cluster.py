@@ -144,6 +144,11 @@ class DevCluster:
         ]
         return "".join(["--- dev\n", *self._output, *logs])
 
+    def broker_logs(self) -> str:
+        """Return the whole logs of the brokers. Unlike `tail`, they can show that a line is absent."""
+        paths = sorted(self.data_dir.glob("broker-*/broker.log"))
+        return "".join(path.read_text(errors="replace") for path in paths)
+
     def stop(self, *, kill: bool = False) -> int:
         """Send SIGTERM and return the exit status. With `kill`, allow only a short grace period."""
         process = self._process

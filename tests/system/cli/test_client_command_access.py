@@ -92,7 +92,7 @@ class Setup:
         return result
 
     def denials(self) -> list[str]:
-        return re.findall(r".* lacks .*|.*[Dd]enied .*", self.cluster.tail())
+        return re.findall(r".* lacks .*|.*[Dd]enied .*", self.cluster.broker_logs())
 
     def producer(self, name: str) -> Producer:
         producer = Producer({"bootstrap.servers": self.cluster.bootstrap, "transactional.id": name, **QUIET})

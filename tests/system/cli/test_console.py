@@ -62,7 +62,7 @@ def test_dev_starts_the_console_on_first_use_and_only_the_token_gives_access(tmp
         running = command_lines(cluster)
         (pid,) = [pid for pid, line in running.items() if b"\0console\0" in line]
         assert token.encode() not in b"".join(running.values())
-        assert token not in cluster.tail()
+        assert token not in cluster.tail() + cluster.broker_logs()
     assert not Path(f"/proc/{pid}").exists()
     assert not url_file.exists()
 
