@@ -7,6 +7,7 @@ import time
 import pytest
 from confluent_kafka import Producer
 from tests.harness.cli.commands import invoke, piped, run_on_terminal
+from tests.real.clients.load import end_offsets
 from tests.real.dev_cluster import DevCluster
 from tests.real.waiting import wait_for
 
@@ -32,6 +33,11 @@ def run(server):
         return result.output
 
     return run
+
+
+def wait_for_marker(server, topic, offset):
+    """Wait for a transaction's marker, which the broker writes after it has responded to the producer."""
+    wait_for(lambda: end_offsets(server, topic, [0]) == [offset + 1])
 
 
 def create_filled(run, topic, options=""):
@@ -224,6 +230,7 @@ def test_a_list_reads_a_large_topic_only_if_its_offsets_have_gaps(run, server, m
         producer.begin_transaction()
         producer.produce("marked", bytes(200_000))
         producer.commit_transaction(60)
+    wait_for_marker(server, "marked", 19)
     add, topics_read = counting._Sample.add, []
 
     def add_and_note(sample, partition, offset, message):
@@ -251,6 +258,7 @@ def test_a_list_is_exact_if_the_first_gap_follows_the_sample(run, server, ending
             producer.produce(ending, bytes(200_000))
         producer.flush(60)
         end(60)
+    wait_for_marker(server, ending, 16)
     assert run(f"topics list {ending}").split()[-1] == count
 
 
