@@ -13,6 +13,7 @@ MAKE = """\
 #!/bin/sh
 [ "$1" = setup ] || echo "$1" >> .cache/targets
 [ "$1" != "$EDITING" ] || echo edited > source
+[ "$1" != "$KILLING_LANE" ] || kill -KILL 0
 [ "$1" != "$FAILING" ]
 """
 
@@ -39,7 +40,9 @@ def ci(clone, *arguments, **environment):
         "PYTHON": sys.executable,
         "HEAVY_TURN_FILE": f"{clone}/.cache/lock",
     }
-    done = subprocess.run(["bash", clone / ".ci" / "run", *arguments], env=environment, check=False)
+    command = ["bash", clone / ".ci" / "run", *arguments]
+    # A session of its own keeps the signal of KILLING_LANE away from pytest.
+    done = subprocess.run(command, env=environment, check=False, start_new_session=True)
     return done.returncode, targets.read_text().split()
 
 
@@ -62,6 +65,14 @@ def test_a_step_during_which_a_file_changed_is_repeated(clone):
 @pytest.mark.parametrize("step", ["lint", "test"])
 def test_a_basic_failure_stops_the_run(clone, step):
     assert ci(clone, step, "browser", FAILING=step) == (1, [step])
+
+
+@pytest.mark.parametrize(
+    ("fault", "status"), [({}, 0), ({"FAILING": "test-cluster"}, 1), ({"KILLING_LANE": "test-cluster"}, 1)]
+)
+def test_a_step_in_the_background_decides_the_result(clone, fault, status):
+    found, targets = ci(clone, "cluster", **fault)
+    assert (found, targets[-1]) == (status, "test-cluster")
 
 
 def test_an_unknown_step_runs_nothing(clone):
