@@ -412,9 +412,9 @@ region-loss: $(STAMP) ## ten times: cut the replication of two MinIO servers und
 purge-downgrade: $(STAMP) ## 0.6.0 rejects a cluster after each step of its purge [git, the repository's history]
 	$(TURN) $(BIN)/python -m tests.crash.purge_downgrade_run
 
-COMMIT ?= 1643ebdd
+COMMIT ?= 4df1b4c2
 .PHONY: upgrade
-upgrade: $(STAMP) ## a rolling upgrade from COMMIT=1643ebdd under load, a rollback and a restore [git, the repository's history]
+upgrade: $(STAMP) ## a rolling upgrade from COMMIT=4df1b4c2 under load, a rollback and a restore [git, the repository's history]
 	$(TURN) $(BIN)/python -m tests.crash.upgrade_run --commit $(COMMIT)
 
 .PHONY: upgrade-journal

@@ -1,4 +1,4 @@
-"""A rolling upgrade with compacted topics under load: `python -m tests.crash.upgrade_run --commit 1643ebdd`.
+"""A rolling upgrade with compacted topics under load: `python -m tests.crash.upgrade_run --commit 4df1b4c2`.
 
 `strandline dev` of the earlier commit runs three brokers while librdkafka rewrites and deletes keys, partly in
 transactions. Two brokers are upgraded and rolled back, as after an unfinished upgrade. Then all brokers are replaced, one
@@ -474,7 +474,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--commit", default="1643ebdd", help="the version to upgrade from")
+    parser.add_argument("--commit", default="4df1b4c2", help="the version to upgrade from")
     parser.add_argument("--slow-volumes", action="store_true", help="simulate cloud volumes; needs root")
     options = parser.parse_args()
     failed = False
