@@ -412,9 +412,9 @@ region-loss: $(STAMP) ## ten times: cut the replication of two MinIO servers und
 purge-downgrade: $(STAMP) ## 0.6.0 rejects a cluster after each step of its purge [git, the repository's history]
 	$(TURN) $(BIN)/python -m tests.crash.purge_downgrade_run
 
-COMMIT ?= 4df1b4c2
+COMMIT ?= $(shell cat e2e/previous-commit)
 .PHONY: upgrade
-upgrade: $(STAMP) ## a rolling upgrade from COMMIT=4df1b4c2 under load, a rollback and a restore [git, the repository's history]
+upgrade: $(STAMP) ## a rolling upgrade from COMMIT (the previous version) under load, a rollback and a restore [git, the repository's history]
 	$(TURN) $(BIN)/python -m tests.crash.upgrade_run --commit $(COMMIT)
 
 .PHONY: upgrade-journal

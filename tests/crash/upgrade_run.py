@@ -474,7 +474,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--commit", default="4df1b4c2", help="the version to upgrade from")
+    parser.add_argument("--commit", required=True, help="the version to upgrade from")
     parser.add_argument("--slow-volumes", action="store_true", help="simulate cloud volumes; needs root")
     options = parser.parse_args()
     failed = False
