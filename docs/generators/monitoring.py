@@ -77,7 +77,7 @@ def metrics_page() -> str:
     sections["Operator"] = list(_operator_rows())
     return page(
         "Metrics",
-        "monitoring/metrics.py and monitoring/metrics.py",
+        "monitoring/metrics.py of the broker and of the operator",
         "Brokers and operators serve these metrics at `/metrics`, together with the standard process metrics. See\n"
         "[Monitor a cluster](../guides/monitoring.md) for scraping and example queries.",
         *(f"## {title}\n\n{table(_HEADER, rows)}" for title, rows in sections.items()),

@@ -135,7 +135,7 @@ def topic_page() -> str:
     """Return the page of the settings in `spec.config`."""
     return page(
         "Topic settings",
-        "cluster/topic_config.py and cluster/cluster_settings.py",
+        "settings/topic_config.py and settings/cluster_settings.py",
         "Set these in `spec.config` of a Topic, or as defaults in `spec.config` of a Cluster. The\n"
         "[topic guide](../guides/topics.md#configure-a-topic) explains precedence and units.",
         _config_table(config for config in TABLE if not config.internal),

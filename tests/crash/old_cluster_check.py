@@ -4,7 +4,7 @@ The applications of `tests/real/old_cluster/workload.py` use one broker for an h
 stays. The program then compares the batches, markers and bytes in the logs with those that the builder calculates for the
 same number of commits. It exits with 1 if they differ by more than 5 %. Ten groups stand for the 300.
 
-A shorter run needs `--minutes 15`, because the groups also write about 60 batches that do not depend on their commits.
+Run it for at least 15 minutes, because the groups also write about 60 batches that do not depend on their commits.
 The commits per second are printed beside the builder's rates, but are not checked, because a busy machine lowers them.
 """
 
