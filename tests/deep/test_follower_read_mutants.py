@@ -71,6 +71,31 @@ MUTANTS = {
         "keeps the consumer",
         (FollowerChoice, "_admit_redirect", "offset < partition.high_watermark", "True"),
     ),
+    "a consumer stays in the wrong rack": (
+        scenarios.consumer_comes_to_the_wrong_rack,
+        NOT_SENT_BACK,
+        (FollowerService, "send_back_to_rack", "return partition.leader_id", "return -1"),
+    ),
+    "a consumer leaves for a rack without a replica": (
+        scenarios.consumer_comes_to_the_wrong_rack,
+        "no replica is nearer",
+        (FollowerService, "_has_in_sync_replica", "rack == rack", "rack != rack"),
+    ),
+    "endless redirects out of the wrong rack": (
+        scenarios.consumer_comes_to_the_wrong_rack,
+        "forever",
+        (FollowerService, "send_back_to_rack", "if is_paused or", "if"),
+    ),
+    "an election does not end the pause": (
+        scenarios.consumer_comes_to_the_wrong_rack,
+        NOT_SENT_BACK,
+        (FollowerService, "send_back_to_rack", "pause.leader_epoch == partition.leader_epoch", "True"),
+    ),
+    "a lost redirect is never repeated": (
+        scenarios.consumer_comes_to_the_wrong_rack,
+        NOT_SENT_BACK,
+        (FollowerService, "send_back_to_rack", "now < pause.until", "True"),
+    ),
     "a stop without notice": (
         scenarios.follower_stops,
         "not waited",

@@ -64,6 +64,7 @@ class RackFetcher:
         if fetched.error:
             check_fetch_error(client.journal, replica, offset, fetched)
             await self._find_leader()
+            self._stray_if_elected(replica.broker, former_leader_id=leader.broker)
         elif fetched.preferred_replica >= 0:
             self.preferred_id = fetched.preferred_replica
             if replica != leader:
@@ -71,6 +72,13 @@ class RackFetcher:
         elif replica != leader and len(fetched.records):
             client.journal.count("follower reads" if self._rack else "follower reads by subnet")
         return fetched
+
+    def _stray_if_elected(self, follower_id: int, former_leader_id: int) -> None:
+        """Move to the former leader if the follower has become the leader, as a race in librdkafka does."""
+        leader = self.client.leader(self.partition)
+        if leader is not None and leader.broker == follower_id and follower_id != former_leader_id:
+            self.preferred_id = former_leader_id
+            self.client.journal.count("consumers at a former leader")
 
     async def _name_software(self, broker_id: int) -> None:
         """Send ApiVersions once on each connection. Raises ChannelClosed."""

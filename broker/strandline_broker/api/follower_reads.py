@@ -5,7 +5,7 @@ replica for minutes, even if it receives nothing there. Both sides therefore hav
 
 - Only a leader chooses a follower (`FollowerChoice`). It serves the consumer itself if its redirects have no effect.
 - A follower only *sends consumers back* to the leader (`FollowerService`), as soon as the leader may have records for them
-  that the follower cannot deliver.
+  that the follower cannot deliver. It also sends back a consumer that has come to the wrong rack.
 
 A rack is *explicit* if the Fetch names it. Otherwise `api.rack_inference` may take it from the consumer's address.
 
@@ -59,6 +59,9 @@ OVERDUE_WITH_STORE_S: Final = 15.0
 STOP_NOTICE_S: Final = 3.0
 """How long a stopping follower sends consumers back before it closes their connections. A consumer that is busy for
 longer misses the redirect, and may wait for its connection timeout at the address of the former pod."""
+WRONG_RACK_PAUSE_S: Final = 300.0
+"""How long a follower serves a consumer from another rack after it has sent it back. Clients return to the leader as often
+anyway. The pause ends because a redirect can be lost, for example in a throttled response."""
 
 _ERRORS_OF_ONE_REPLICA: Final = (
     ErrorCode.NOT_LEADER_OR_FOLLOWER,
@@ -76,6 +79,16 @@ class _Redirects:
     """The number of redirects at `offset` while the leader had a record there."""
     paused_until: float = 0.0
     """The loop time before which the leader serves the consumer itself."""
+
+
+@dataclass(frozen=True, slots=True)
+class _WrongRackPause:
+    """The time in which a follower does not send a consumer from another rack back again."""
+
+    leader_epoch: int
+    """The pause applies only in this epoch, because each election can bring the consumer back."""
+    until: float
+    """The loop time at which the pause ends."""
 
 
 class FollowerChoice:
@@ -245,6 +258,8 @@ class FollowerService:
         self._loop = loop
         # The open connections that have fetched a followed partition.
         self._consumers: set[Connection] = set()
+        # The oldest entry is first.
+        self._wrong_rack_pauses: OrderedDict[ConsumedPartition, _WrongRackPause] = OrderedDict()
         self._overdue_leader_ids: set[int] = set()
         self._stopping_since: float | None = None
         self._next_check = Deadline(loop, self._check_leaders)
@@ -265,6 +280,34 @@ class FollowerService:
         has_offset = log.start_offset <= offset <= log.end_offset
         if self._stopping_since is not None or not (is_current and is_intact and has_offset):
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
+
+    def send_back_to_rack(self, connection: Connection, partition: Partition, rack: str) -> int:
+        """Remember that a consumer from another rack is sent back, and return the leader. Return -1 if it stays here.
+
+        No leader chooses such a follower. However, librdkafka can move to the former leader when its own follower becomes
+        the leader, and then stays there indefinitely.
+
+        A pause follows each redirect. Behind a load balancer, the leader may infer another rack than this broker does, and
+        return the consumer.
+        """
+        consumed = ConsumedPartition(connection.id, partition.topic_id, partition.index)
+        pauses, now = self._wrong_rack_pauses, self._loop.time()
+        pause = pauses.get(consumed)
+        is_paused = pause is not None and pause.leader_epoch == partition.leader_epoch and now < pause.until
+        if is_paused or not self._has_in_sync_replica(partition, rack):
+            return -1
+        pauses[consumed] = _WrongRackPause(partition.leader_epoch, now + WRONG_RACK_PAUSE_S)
+        pauses.move_to_end(consumed)
+        if len(pauses) > _MAX_REMEMBERED_REDIRECTS:
+            pauses.popitem(last=False)
+        return partition.leader_id
+
+    def _has_in_sync_replica(self, partition: Partition, rack: str) -> bool:
+        state = self._view.partition(partition.topic, partition.index)
+        if state is None:
+            return False
+        leases = self._view.leases
+        return any(broker_id in leases and leases[broker_id].rack == rack for broker_id in state.isr_ids)
 
     def leader_instead_of(self, code: ErrorCode, target: FetchTarget) -> int:
         """Return the leader to which a consumer is redirected in place of an error, or -1 if it must get the error.

@@ -11,7 +11,12 @@ from tests.harness.replica.racks import MIN_ISR_2, RACKS, everywhere, in_racks, 
 from tests.virtual.unavailable_store import BrokerStore
 from tests.virtual.virtual_run import run_on_virtual_time
 
-from strandline_broker.api.follower_reads import CLOSE_STAGGER_S, MAX_FRUITLESS_REDIRECTS, REDIRECT_PAUSE_S
+from strandline_broker.api.follower_reads import (
+    CLOSE_STAGGER_S,
+    MAX_FRUITLESS_REDIRECTS,
+    REDIRECT_PAUSE_S,
+    WRONG_RACK_PAUSE_S,
+)
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 
@@ -54,6 +59,10 @@ class Zone:
         parked = asyncio.create_task(self.request(self.at_follower, {}, **session, **fields))
         await until(lambda: self.follower.handlers.fetch.parked_count == 1)
         return parked
+
+    async def reassign(self, replicas):
+        topics = [{"name": TOPIC, "partitions": [{"partition_index": 0, "replicas": replicas}]}]
+        await ask(self.three, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, {"topics": topics, "timeout": 5000})
 
     def cut_replication(self):
         machines = self.three.made.machines
@@ -155,10 +164,26 @@ async def consumer_returns_after_each_response(zone):
         assert fetched.preferred_read_replica == zone.follower_id, "the leader keeps the consumer"
 
 
+async def consumer_comes_to_the_wrong_rack(zone):
+    (third_id,) = set(zone.three.brokers) - {zone.leader_id, zone.follower_id}
+    for rack in (RACKS[zone.follower_id], "elsewhere", "none", ""):
+        assert values(await zone.fetch(zone.at_follower, 0, rack_id=rack)), "no replica is nearer"
+    for rack in (RACKS[zone.leader_id], RACKS[third_id]):
+        client = await zone.three.made.connect(zone.follower)
+        zone.assert_sent_back(await zone.fetch(client, 0, rack_id=rack))
+        assert values(await zone.fetch(client, 0, rack_id=rack)), "the consumer is redirected forever"
+    await asyncio.sleep(WRONG_RACK_PAUSE_S)
+    zone.assert_sent_back(await zone.fetch(client, 0, rack_id=RACKS[third_id]))
+
+    await zone.reassign([third_id, zone.follower_id, zone.leader_id])
+    await zone.three.stop(zone.leader_id)
+    await until(lambda: zone.replica.leader_id == third_id)
+    zone.leader_id = third_id
+    zone.assert_sent_back(await zone.fetch(client, 0, rack_id=RACKS[third_id]))
+
+
 async def replica_moves_away(zone):
-    replicas = [broker_id for broker_id in zone.three.isr() if broker_id != zone.follower_id]
-    topics = [{"name": TOPIC, "partitions": [{"partition_index": 0, "replicas": replicas}]}]
-    await ask(zone.three, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, {"topics": topics, "timeout": 5000})
+    await zone.reassign([broker_id for broker_id in zone.three.isr() if broker_id != zone.follower_id])
     await until(lambda: zone.three.partition(zone.follower_id) is None)
     zone.assert_sent_back(await zone.fetch(zone.at_follower, 0))
 
@@ -203,6 +228,7 @@ SCENARIOS = (
     offset_is_outside_the_log,
     follower_cannot_read,
     consumer_returns_after_each_response,
+    consumer_comes_to_the_wrong_rack,
     replica_moves_away,
     follower_stops,
     follower_dies,

@@ -115,6 +115,16 @@ async def follower_sends_the_consumer_back(zone):
     assert (await read(unknown_client, END + 1, epoch=epoch)).error_code == not_leader
 
 
+async def brokers_infer_different_racks(zone):
+    """The follower sees a load balancer's address in the leader's subnet, so it must serve a consumer that returns."""
+    client = await connect(zone, zone.follower, source=address_near(zone.leader_id))
+    assert values(await read(client))
+    await asyncio.sleep(INFER_AFTER_S + 1)
+    zone.assert_sent_back(await read(client))
+    await asyncio.sleep(INFERRED_PAUSE_S + 1)
+    assert values(await read(client)), "the consumer is redirected forever"
+
+
 SCENARIOS = (
     consumer_moves_to_its_zone,
     other_consumers_stay,
@@ -122,4 +132,5 @@ SCENARIOS = (
     consumer_ignores_redirects,
     slow_consumer_ignores_redirects,
     follower_sends_the_consumer_back,
+    brokers_infer_different_racks,
 )
