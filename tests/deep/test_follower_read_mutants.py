@@ -74,7 +74,7 @@ MUTANTS = {
     "a consumer stays in the wrong rack": (
         scenarios.consumer_comes_to_the_wrong_rack,
         NOT_SENT_BACK,
-        (FollowerService, "send_back_to_rack", "return partition.leader_id", "return -1"),
+        (FollowerService, "send_back_from_wrong_rack", "return partition.leader_id", "return -1"),
     ),
     "a consumer leaves for a rack without a replica": (
         scenarios.consumer_comes_to_the_wrong_rack,
@@ -84,17 +84,37 @@ MUTANTS = {
     "endless redirects out of the wrong rack": (
         scenarios.consumer_comes_to_the_wrong_rack,
         "forever",
-        (FollowerService, "send_back_to_rack", "if is_paused or", "if"),
+        (FollowerService, "send_back_from_wrong_rack", "if is_paused or", "if"),
     ),
     "an election does not end the pause": (
         scenarios.consumer_comes_to_the_wrong_rack,
         NOT_SENT_BACK,
-        (FollowerService, "send_back_to_rack", "pause.leader_epoch == partition.leader_epoch", "True"),
+        (
+            FollowerService,
+            "send_back_from_wrong_rack",
+            "pause.leader_epoch == partition.leader_epoch",
+            "True",
+        ),
     ),
     "a lost redirect is never repeated": (
         scenarios.consumer_comes_to_the_wrong_rack,
         NOT_SENT_BACK,
-        (FollowerService, "send_back_to_rack", "now < pause.until", "True"),
+        (FollowerService, "send_back_from_wrong_rack", "now < pause.until", "True"),
+    ),
+    "a consumer without an epoch leaves the wrong rack": (
+        scenarios.consumer_comes_to_the_wrong_rack,
+        "without an epoch",
+        (FetchHandler, "_replica_to_read_from", "target.current_leader_epoch < 0", "False"),
+    ),
+    "a redirect to a silent leader": (
+        scenarios.wrong_rack_has_a_silent_leader,
+        "dead leader",
+        (FollowerService, "_is_leader_available", "OVERDUE_S", "OVERDUE_WITH_STORE_S"),
+    ),
+    "a redirect to a replaced leader": (
+        scenarios.wrong_rack_has_not_applied_an_election,
+        "dead leader",
+        (FollowerService, "_is_leader_available", "state.leader_epoch != partition.leader_epoch", "False"),
     ),
     "a stop without notice": (
         scenarios.follower_stops,

@@ -60,8 +60,8 @@ STOP_NOTICE_S: Final = 3.0
 """How long a stopping follower sends consumers back before it closes their connections. A consumer that is busy for
 longer misses the redirect, and may wait for its connection timeout at the address of the former pod."""
 WRONG_RACK_PAUSE_S: Final = 300.0
-"""How long a follower serves a consumer from another rack after it has sent it back. Clients return to the leader as often
-anyway. The pause ends because a redirect can be lost, for example in a throttled response."""
+"""How long a follower serves a consumer from another rack after it has sent it back. The pause ends because a
+redirect can be lost, for example if the response is throttled or the fetch waits for the disk."""
 
 _ERRORS_OF_ONE_REPLICA: Final = (
     ErrorCode.NOT_LEADER_OR_FOLLOWER,
@@ -281,7 +281,7 @@ class FollowerService:
         if self._stopping_since is not None or not (is_current and is_intact and has_offset):
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
-    def send_back_to_rack(self, connection: Connection, partition: Partition, rack: str) -> int:
+    def send_back_from_wrong_rack(self, connection: Connection, partition: Partition, rack: str) -> int:
         """Remember that a consumer from another rack is sent back, and return the leader. Return -1 if it stays here.
 
         No leader chooses such a follower. However, librdkafka can move to the former leader when its own follower becomes
@@ -296,6 +296,8 @@ class FollowerService:
         is_paused = pause is not None and pause.leader_epoch == partition.leader_epoch and now < pause.until
         if is_paused or not self._has_in_sync_replica(partition, rack):
             return -1
+        if not self._is_leader_available(partition):
+            return -1
         pauses[consumed] = _WrongRackPause(partition.leader_epoch, now + WRONG_RACK_PAUSE_S)
         pauses.move_to_end(consumed)
         if len(pauses) > _MAX_REMEMBERED_REDIRECTS:
@@ -308,6 +310,13 @@ class FollowerService:
             return False
         leases = self._view.leases
         return any(broker_id in leases and leases[broker_id].rack == rack for broker_id in state.isr_ids)
+
+    def _is_leader_available(self, partition: Partition) -> bool:
+        """Return whether the replica's leader responds, and has not been replaced in an election that is yet to be applied."""
+        state = self._view.partition(partition.topic, partition.index)
+        if state is None or state.leader_epoch != partition.leader_epoch:
+            return False
+        return partition.leader_id not in self._unresponsive_leaders(OVERDUE_S)
 
     def leader_instead_of(self, code: ErrorCode, target: FetchTarget) -> int:
         """Return the leader to which a consumer is redirected in place of an error, or -1 if it must get the error.

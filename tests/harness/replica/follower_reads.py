@@ -14,6 +14,7 @@ from tests.virtual.virtual_run import run_on_virtual_time
 from strandline_broker.api.follower_reads import (
     CLOSE_STAGGER_S,
     MAX_FRUITLESS_REDIRECTS,
+    OVERDUE_S,
     REDIRECT_PAUSE_S,
     WRONG_RACK_PAUSE_S,
 )
@@ -33,6 +34,7 @@ class Zone:
         await three.made.create_topic(TOPIC, config={**MIN_ISR_2, "retention.ms": "-1"}, replicas=3)
         self.leader, follower = await leader_and_follower(three)
         self.leader_id, self.follower_id = self.leader.config.broker_id, follower.config.broker_id
+        (self.third_id,) = set(three.brokers) - {self.leader_id, self.follower_id}
         await three.stop(self.follower_id)
         self.follower_store = BrokerStore(three.made.store)
         self.follower = await three.start(self.follower_id, store=self.follower_store)
@@ -50,6 +52,12 @@ class Zone:
 
     async def fetch(self, client, offset, **fields):
         return row(await self.request(client, {0: offset}, **fields))
+
+    async def fetch_in_epoch(self, client, rack):
+        """Fetch from the start, with the leader epoch that the follower has applied."""
+        body = {**fetch(TOPIC, {0: 0}), "rack_id": rack}
+        body["topics"][0]["partitions"][0]["current_leader_epoch"] = self.replica.leader_epoch
+        return row(await client.ask(ApiKey.FETCH, FETCH_V, body))
 
     async def park(self, **fields):
         """Return the task of an incremental fetch that waits at the follower, and whose partition is idle."""
@@ -165,21 +173,41 @@ async def consumer_returns_after_each_response(zone):
 
 
 async def consumer_comes_to_the_wrong_rack(zone):
-    (third_id,) = set(zone.three.brokers) - {zone.leader_id, zone.follower_id}
+    third_rack = RACKS[zone.third_id]
     for rack in (RACKS[zone.follower_id], "elsewhere", "none", ""):
-        assert values(await zone.fetch(zone.at_follower, 0, rack_id=rack)), "no replica is nearer"
-    for rack in (RACKS[zone.leader_id], RACKS[third_id]):
+        assert values(await zone.fetch_in_epoch(zone.at_follower, rack)), "no replica is nearer"
+    without_epoch = await zone.fetch(zone.at_follower, 0, rack_id=third_rack)
+    assert values(without_epoch), "a consumer without an epoch is redirected"
+    for rack in (RACKS[zone.leader_id], third_rack):
         client = await zone.three.made.connect(zone.follower)
-        zone.assert_sent_back(await zone.fetch(client, 0, rack_id=rack))
-        assert values(await zone.fetch(client, 0, rack_id=rack)), "the consumer is redirected forever"
+        zone.assert_sent_back(await zone.fetch_in_epoch(client, rack))
+        assert values(await zone.fetch_in_epoch(client, rack)), "the consumer is redirected forever"
     await asyncio.sleep(WRONG_RACK_PAUSE_S)
-    zone.assert_sent_back(await zone.fetch(client, 0, rack_id=RACKS[third_id]))
+    zone.assert_sent_back(await zone.fetch_in_epoch(client, third_rack))
 
-    await zone.reassign([third_id, zone.follower_id, zone.leader_id])
+    await zone.reassign([zone.third_id, zone.follower_id, zone.leader_id])
     await zone.three.stop(zone.leader_id)
-    await until(lambda: zone.replica.leader_id == third_id)
-    zone.leader_id = third_id
-    zone.assert_sent_back(await zone.fetch(client, 0, rack_id=RACKS[third_id]))
+    await until(lambda: zone.replica.leader_id == zone.third_id)
+    zone.leader_id = zone.third_id
+    zone.assert_sent_back(await zone.fetch_in_epoch(client, third_rack))
+
+
+async def wrong_rack_has_a_silent_leader(zone):
+    await zone.three.made.stop_controller()
+    zone.cut_replication()
+    await asyncio.sleep(OVERDUE_S + 1)
+    fetched = await zone.fetch_in_epoch(zone.at_follower, RACKS[zone.third_id])
+    assert values(fetched), "a redirect to a dead leader"
+
+
+async def wrong_rack_has_not_applied_an_election(zone):
+    for pool in zone.follower.pools.values():
+        pool.stalled = True
+    await zone.three.crash(zone.leader_id)
+    await until(lambda: zone.follower.view.partition(TOPIC, 0).leader not in (-1, zone.leader_id))
+    assert zone.replica.leader_id == zone.leader_id
+    fetched = await zone.fetch_in_epoch(zone.at_follower, RACKS[zone.third_id])
+    assert values(fetched), "a redirect to a dead leader"
 
 
 async def replica_moves_away(zone):
@@ -190,8 +218,7 @@ async def replica_moves_away(zone):
 
 async def follower_stops(zone):
     """The ISR cannot spare the follower, so it remains a member while it stops."""
-    (third_id,) = set(zone.three.brokers) - {zone.leader_id, zone.follower_id}
-    await zone.three.stop(third_id)
+    await zone.three.stop(zone.third_id)
     parked = await zone.park()
     stopping = asyncio.create_task(zone.three.stop(zone.follower_id))
     await zone.assert_woken(parked, 0.1)
@@ -229,6 +256,8 @@ SCENARIOS = (
     follower_cannot_read,
     consumer_returns_after_each_response,
     consumer_comes_to_the_wrong_rack,
+    wrong_rack_has_a_silent_leader,
+    wrong_rack_has_not_applied_an_election,
     replica_moves_away,
     follower_stops,
     follower_dies,

@@ -118,11 +118,12 @@ async def follower_sends_the_consumer_back(zone):
 async def brokers_infer_different_racks(zone):
     """The follower sees a load balancer's address in the leader's subnet, so it must serve a consumer that returns."""
     client = await connect(zone, zone.follower, source=address_near(zone.leader_id))
-    assert values(await read(client))
+    epoch = zone.replica.leader_epoch
+    assert values(await read(client, epoch=epoch))
     await asyncio.sleep(INFER_AFTER_S + 1)
-    zone.assert_sent_back(await read(client))
+    zone.assert_sent_back(await read(client, epoch=epoch))
     await asyncio.sleep(INFERRED_PAUSE_S + 1)
-    assert values(await read(client)), "the consumer is redirected forever"
+    assert values(await read(client, epoch=epoch)), "the consumer is redirected forever"
 
 
 SCENARIOS = (

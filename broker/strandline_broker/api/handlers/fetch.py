@@ -826,9 +826,10 @@ class FetchHandler:
         if connection.listener.internal:
             return -1
         self._follower_service.admit(connection, partition, target.fetch_offset)
-        if rack is None:
+        # A consumer without a leader epoch may know of a newer leader than this broker does.
+        if rack is None or target.current_leader_epoch < 0:
             return -1
-        return self._follower_service.send_back_to_rack(connection, partition, rack)
+        return self._follower_service.send_back_from_wrong_rack(connection, partition, rack)
 
 
 def _batches_below(records: bytes | memoryview, end_offset: int) -> memoryview:
