@@ -312,7 +312,7 @@ class FollowerService:
         return any(broker_id in leases and leases[broker_id].rack == rack for broker_id in state.isr_ids)
 
     def _is_leader_available(self, partition: Partition) -> bool:
-        """Return whether the replica's leader responds, and has not been replaced in an election that is yet to be applied."""
+        """Return whether the replica's leader responds, and is still the leader in the view."""
         state = self._view.partition(partition.topic, partition.index)
         if state is None or state.leader_epoch != partition.leader_epoch:
             return False
