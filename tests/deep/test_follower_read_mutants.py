@@ -81,6 +81,24 @@ MUTANTS = {
         "no replica is nearer",
         (FollowerService, "_has_in_sync_replica", "rack == rack", "rack != rack"),
     ),
+    "a consumer leaves for a replica that is out of sync": (
+        scenarios.own_rack_has_no_in_sync_replica,
+        "no replica is nearer",
+        (FollowerService, "_has_in_sync_replica", "state.isr_ids", "state.replicas"),
+    ),
+    "a skipped redirect starts the pause": (
+        scenarios.wrong_rack_has_a_silent_leader,
+        NOT_SENT_BACK,
+        (
+            FollowerService,
+            "send_back_from_wrong_rack",
+            "if not self._is_leader_available(partition):",
+            (
+                "pauses[consumed] = _WrongRackPause(partition.leader_epoch, now + WRONG_RACK_PAUSE_S)\n"
+                "    if not self._is_leader_available(partition):"
+            ),
+        ),
+    ),
     "endless redirects out of the wrong rack": (
         scenarios.consumer_comes_to_the_wrong_rack,
         "forever",

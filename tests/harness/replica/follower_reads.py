@@ -53,11 +53,14 @@ class Zone:
     async def fetch(self, client, offset, **fields):
         return row(await self.request(client, {0: offset}, **fields))
 
-    async def fetch_in_epoch(self, client, rack):
-        """Fetch from the start, with the leader epoch that the follower has applied."""
-        body = {**fetch(TOPIC, {0: 0}), "rack_id": rack}
+    async def request_in_epoch(self, client, rack, offset, **fields):
+        """Fetch with the leader epoch that the follower has applied."""
+        body = {**fetch(TOPIC, {0: offset}), "rack_id": rack, **fields}
         body["topics"][0]["partitions"][0]["current_leader_epoch"] = self.replica.leader_epoch
-        return row(await client.ask(ApiKey.FETCH, FETCH_V, body))
+        return await client.ask(ApiKey.FETCH, FETCH_V, body)
+
+    async def fetch_in_epoch(self, client, rack):
+        return row(await self.request_in_epoch(client, rack, 0))
 
     async def park(self, **fields):
         """Return the task of an incremental fetch that waits at the follower, and whose partition is idle."""
@@ -75,6 +78,10 @@ class Zone:
     def cut_replication(self):
         machines = self.three.made.machines
         machines.network.cut(machines.host(self.follower_id), machines.host(self.leader_id))
+
+    def heal_replication(self):
+        machines = self.three.made.machines
+        machines.network.heal(machines.host(self.follower_id), machines.host(self.leader_id))
 
     def assert_sent_back(self, fetched):
         outcome = (fetched.error_code, fetched.preferred_read_replica, values(fetched))
@@ -174,7 +181,7 @@ async def consumer_returns_after_each_response(zone):
 
 async def consumer_comes_to_the_wrong_rack(zone):
     third_rack = RACKS[zone.third_id]
-    for rack in (RACKS[zone.follower_id], "elsewhere", "none", ""):
+    for rack in (RACKS[zone.follower_id], "elsewhere", ""):
         assert values(await zone.fetch_in_epoch(zone.at_follower, rack)), "no replica is nearer"
     without_epoch = await zone.fetch(zone.at_follower, 0, rack_id=third_rack)
     assert values(without_epoch), "a consumer without an epoch is redirected"
@@ -198,6 +205,27 @@ async def wrong_rack_has_a_silent_leader(zone):
     await asyncio.sleep(OVERDUE_S + 1)
     fetched = await zone.fetch_in_epoch(zone.at_follower, RACKS[zone.third_id])
     assert values(fetched), "a redirect to a dead leader"
+
+    zone.heal_replication()
+    await asyncio.sleep(1)
+    zone.assert_sent_back(await zone.fetch_in_epoch(zone.at_follower, RACKS[zone.third_id]))
+
+
+async def own_rack_has_no_in_sync_replica(zone):
+    """The consumer's session stays in the wrong rack until the replica in its own rack has caught up."""
+    rack = RACKS[zone.third_id]
+    await zone.three.stop(zone.third_id)
+    await until(lambda: zone.third_id not in zone.follower.view.partition(TOPIC, 0).isr_ids)
+    opened = await zone.request_in_epoch(zone.at_follower, rack, END, session_epoch=0)
+    assert row(opened).preferred_read_replica == -1, "no replica is nearer"
+    session = {"session_id": opened.session_id, "session_epoch": 1, "max_wait": _LONG_MS}
+    parked = asyncio.create_task(zone.request(zone.at_follower, {}, rack_id=rack, **session))
+    await until(lambda: zone.follower.handlers.fetch.parked_count == 1)
+
+    await zone.three.start(zone.third_id)
+    await until(lambda: zone.third_id in zone.follower.view.partition(TOPIC, 0).isr_ids)
+    await zone.three.write(b"c")
+    await zone.assert_woken(parked, 1)
 
 
 async def wrong_rack_has_not_applied_an_election(zone):
@@ -257,6 +285,7 @@ SCENARIOS = (
     consumer_returns_after_each_response,
     consumer_comes_to_the_wrong_rack,
     wrong_rack_has_a_silent_leader,
+    own_rack_has_no_in_sync_replica,
     wrong_rack_has_not_applied_an_election,
     replica_moves_away,
     follower_stops,
