@@ -4,7 +4,7 @@ Differences from Kafka: replica fetches are accepted only on the inter-broker li
 the leader for records that are only in the bucket. A follower also sends consumers back if it is out of sync or stopping,
 or if the offset is outside its log. With follower reads, a consumer with a rack then gets a redirect, and other consumers
 get NOT_LEADER_OR_FOLLOWER. Kafka keeps serving, or returns OFFSET_OUT_OF_RANGE, which may reset the client's position.
-A follower outside a consumer's rack redirects it to the leader if that rack has an in-sync replica.
+With follower reads, a follower outside a consumer's rack may redirect it to the leader if that rack has an in-sync replica.
 Partitions with local records do not wait for partitions that are read from the bucket. A batch that exceeds ten seconds of
 a client's quota is served, and the client is throttled afterwards; Kafka withholds it forever. A fetch waits for the disk
 only if its response would otherwise be empty, and takes no further partitions after eight that are not in the page cache. A
