@@ -30,7 +30,12 @@ def subnet_near(broker_id: int) -> dict[str, str]:
 class Racks(Feature):
     """Checks that no follower starves a consumer. `Records` checks that none delivers an aborted record."""
 
-    counts = ("follower reads", "follower reads by subnet", "consumers sent back")
+    counts = (
+        "follower reads",
+        "follower reads by subnet",
+        "consumers sent back",
+        "consumers at a former leader",
+    )
 
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
