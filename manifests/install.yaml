@@ -5867,9 +5867,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.7.0"
+    helm.sh/chart: "strandline-0.8.0"
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -5891,9 +5891,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.7.0"
+    helm.sh/chart: "strandline-0.8.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 automountServiceAccountToken: false
@@ -5910,9 +5910,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.7.0"
+    helm.sh/chart: "strandline-0.8.0"
 data:
   strandline.json: |
     {
@@ -6336,9 +6336,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.7.0"
+    helm.sh/chart: "strandline-0.8.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 rules:
@@ -6419,9 +6419,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.7.0"
+    helm.sh/chart: "strandline-0.8.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 roleRef:
@@ -6445,9 +6445,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.7.0"
+    helm.sh/chart: "strandline-0.8.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 rules:
@@ -6474,9 +6474,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.7.0"
+    helm.sh/chart: "strandline-0.8.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-2"
 roleRef:
@@ -6500,9 +6500,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.7.0"
+    helm.sh/chart: "strandline-0.8.0"
   annotations:
     argocd.argoproj.io/sync-wave: "-1"
 spec:
@@ -6525,9 +6525,9 @@ spec:
         app.kubernetes.io/component: operator
         strandline.io/release: strandline
         app.kubernetes.io/part-of: strandline
-        app.kubernetes.io/version: "0.7.0"
+        app.kubernetes.io/version: "0.8.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: "strandline-0.7.0"
+        helm.sh/chart: "strandline-0.8.0"
       annotations:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
     spec:
@@ -6543,14 +6543,14 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: "ghcr.io/strandline/strandline:0.7.0"
+          image: "ghcr.io/strandline/strandline:0.8.0"
           imagePullPolicy: IfNotPresent
           command: [strandline, operator, --log-level, INFO]
           env:
             - name: DEPLOYMENT_NAME
               value: strandline-operator
             - name: STRANDLINE_OPERATOR_IMAGE
-              value: "ghcr.io/strandline/strandline:0.7.0"
+              value: "ghcr.io/strandline/strandline:0.8.0"
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_POLICY
               value: IfNotPresent
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_SECRETS

@@ -24,7 +24,7 @@ spec:
                   matchLabels: {app.kubernetes.io/component: broker}
       containers:
         - name: perf
-          image: strandline:0.7.0 # CHANGE to the brokers' image
+          image: strandline:0.8.0 # CHANGE to the brokers' image
           args:
             - perf
             - --properties=/etc/kafka/client.properties

@@ -1,4 +1,4 @@
-# Publishes the images (amd64 and arm64), the chart and the wheels when a tag such as v0.7.0 is pushed.
+# Publishes the images (amd64 and arm64), the chart and the wheels when a tag such as v0.8.0 is pushed.
 # The images and the chart are signed and attested. SECURITY.md shows how to verify them.
 name: release
 on:

@@ -20,7 +20,7 @@ spec:
           terminationGracePeriodSeconds: 300 # to remove the copy after SIGTERM
           containers:
             - name: drill
-              image: strandline:0.7.0 # replace it with the brokers' image
+              image: strandline:0.8.0 # replace it with the brokers' image
               # --topic=NAME limits the drill. --cluster=ID chooses among several clusters under the prefix.
               command: [strandline, tier, drill]
               # Without this option the copy goes to /tmp, and the keys need no write access at all.

@@ -14,7 +14,7 @@ spec:
       enableServiceLinks: false
       containers:
         - name: copy
-          image: strandline:0.7.0 # replace it with the brokers' image
+          image: strandline:0.8.0 # replace it with the brokers' image
           command: [strandline, topics, copy]
           args:
             - orders

@@ -41,7 +41,7 @@ spec:
           automountServiceAccountToken: false
           containers:
             - name: verify
-              image: strandline:0.7.0 # replace it with the brokers' image
+              image: strandline:0.8.0 # replace it with the brokers' image
               # --deep also reads every record. --cluster=ID leaves out other clusters under the prefix.
               command: [strandline, tier, verify, --as-of=1h]
               env:

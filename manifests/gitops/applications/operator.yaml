@@ -13,7 +13,7 @@ spec:
     path: charts/strandline
     helm:
       valuesObject: # CHANGE the image, and add the values that your platform needs
-        image: {repository: registry.example/strandline, tag: "0.7.0"}
+        image: {repository: registry.example/strandline, tag: "0.8.0"}
   destination:
     server: https://kubernetes.default.svc
     namespace: strandline-system

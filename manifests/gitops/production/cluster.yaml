@@ -5,7 +5,7 @@ metadata:
   name: production
   namespace: kafka
 spec:
-  image: registry.example/strandline:0.7.0 # CHANGE; a commit that changes it restarts the brokers one at a time
+  image: registry.example/strandline:0.8.0 # CHANGE; a commit that changes it restarts the brokers one at a time
   replicas: 3
   podSpread: Required
   rack:

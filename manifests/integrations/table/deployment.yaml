@@ -47,7 +47,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: writer
-          image: registry.example/strandline:0.7.0-iceberg # CHANGE
+          image: registry.example/strandline:0.8.0-iceberg # CHANGE
           args:
             - table
             - run

@@ -44,7 +44,7 @@ class SettingsError(ValueError):
 class OperatorSettings:
     """The settings of one installation of the operator. They are read once at startup, and apply to all Clusters."""
 
-    image: str = "ghcr.io/strandline/strandline:0.7.0"
+    image: str = "ghcr.io/strandline/strandline:0.8.0"
     """The image of both the operator and the brokers."""
     table_image: str = ""
     """The image of the pods that write Tables. If it is empty, they use `image` with `-iceberg` after its tag."""
