@@ -12,6 +12,7 @@ from tests.simulation.combined.declared_configs import DeclaredConfigs
 from tests.simulation.combined.id_series import IdSeries
 from tests.simulation.combined.lost_sets import LostSets
 from tests.simulation.combined.mode import COMBINED_SEEDS, draw_combined, fixed_schedule
+from tests.simulation.combined.moves_back import MovesBack
 from tests.simulation.combined.mutants import delete_topic
 from tests.simulation.combined.points import Points
 from tests.simulation.combined.racks import Racks
@@ -48,6 +49,7 @@ def original_schedule(number: int) -> Schedule:
             DeclaredConfigs,
             IdSeries,
             LostSets,
+            MovesBack,
             Points,
             Seals,
             Status,
@@ -78,6 +80,17 @@ def test_a_leader_that_lost_bytes_to_a_failed_sync_does_not_lead_again_as_if_not
 def test_a_lease_renewal_wakes_a_controller_that_saw_all_brokers_dead() -> None:
     """It waited for something more than a renewal, for ever, while no partition had a leader."""
     check(Step(8.0, "watch-lag", {"host": "controller-0", "lag": 6.0, "lasts": 7.0}))
+
+
+def test_a_follower_that_learns_late_of_two_moves_is_not_elected_with_an_empty_log() -> None:
+    """It rejoined the ISR with its old log, and then learned of the first move and deleted that log."""
+    check(
+        step(2.0, "reassign", topic="b", partition=0, replicas=[0, 1]),
+        step(6.0, "watch-lag", host="broker-1", lag=3.0, lasts=8.0),
+        step(7.0, "reassign", topic="b", partition=0, replicas=[0]),
+        step(7.5, "reassign", topic="b", partition=0, replicas=[0, 1]),
+        step(9.9, "kill", node=0, down=8.0),
+    )
 
 
 def test_a_deposed_coordinator_may_return_stale_offsets() -> None:
@@ -143,7 +156,9 @@ def test_a_trap_does_not_spring_after_the_faults_have_ended() -> None:
 
 def test_a_new_controller_does_not_replace_a_lost_internal_topic_that_no_status_has_recorded() -> None:
     """It created an empty `__transaction_state` before the brokers had reported the loss."""
-    schedule = draw_combined(COMBINED_SEEDS + 216, without=(Clocks, Addresses, IdSeries, Racks, Tails))
+    schedule = draw_combined(
+        COMBINED_SEEDS + 216, without=(Clocks, Addresses, IdSeries, MovesBack, Racks, Tails)
+    )
     steps = tuple(entry for entry in schedule.steps if entry.at < 3.1)
     assert steps[-1].kind == "lose-partition-sets"
     verdict = run_schedule(dataclasses.replace(schedule, steps=steps, duration_s=5.0))

@@ -4,7 +4,7 @@ A reassignment removes this broker from a partition's replicas once the new repl
 this broker's disk is a *former copy*. The replica manager deletes it only when the cluster state shows that no other
 broker can need it:
 
-    served ──removed from the replicas──▶ closed ──`may_delete`──▶ recorded in `given-up.json` ──▶ deleted
+    served ──removed from the replicas──▶ closed ──`may_delete`, confirmed──▶ recorded in `given-up.json` ──▶ deleted
 
 The record, which has the leader epoch at the time of the deletion, protects against this sequence:
 

@@ -62,6 +62,7 @@ if TYPE_CHECKING:
     from strandline_broker.replica.former_copies import FormerCopies
     from strandline_broker.seams.clock import Clock
     from strandline_cluster.model import PartitionState
+    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.cache import ClusterCache, TopicView
     from strandline_cluster.views.view import ClusterView
 
@@ -517,7 +518,12 @@ class ReplicaManager:
                 self._notify_roles(gone)
             await self._finish_closing()
             self._forget_unassigned()
-            await self._purger.purge(len(self.table.open))
+            await self._purger.purge(self.table.open)
+
+    async def delete_former_replicas(self, store: ClusterStore) -> None:
+        """Delete the closed replicas whose removal the store confirms. No pass waits while the store is read."""
+        if await self._purger.confirm_removals(store):
+            await self.purge()
 
     async def _reconcile_once(self) -> bool:
         """Apply one cluster state. Return whether a newer state has arrived and needs another pass."""
@@ -541,7 +547,7 @@ class ReplicaManager:
         if self.has_unsaved_state:
             return True
         self._forget_unassigned()
-        await self._purger.purge(len(self.table.open))
+        await self._purger.purge(self.table.open)
         return False
 
     async def _persist_state(self) -> None:

@@ -58,6 +58,7 @@ from strandline_broker.net.zones import Zones
 from strandline_broker.problems import Problems
 from strandline_broker.replica.copy_sizes import CopySize, copy_size
 from strandline_broker.replica.copying import UPDATE_INTERVAL_S
+from strandline_broker.replica.purging import CONFIRMATION_INTERVAL_S
 from strandline_broker.replica.repair import Repairs
 from strandline_broker.replica.transaction_watch import WATCH_INTERVAL_S, TransactionWatch
 from strandline_broker.rollback.guard import StoreGuard
@@ -762,6 +763,9 @@ class Broker:
             await self._reconcile_at_start()
         self.tasks.keep(self._view_follower.run)
         self.tasks.keep(self.replication.admit_copies)
+        self.tasks.every(
+            CONFIRMATION_INTERVAL_S, partial(self.replica_manager.delete_former_replicas, self.store)
+        )
 
     async def _reconcile_at_start(self) -> None:
         """Apply the view. A full disk does not end the start, because only a running broker can free space."""

@@ -34,7 +34,8 @@ from tests.simulation.combined.losses import Losses
 from tests.simulation.combined.lost_sets import LostSets
 from tests.simulation.combined.mode import fixed_schedule
 from tests.simulation.combined.moves import Moves
-from tests.simulation.combined.mutants import delete_topic
+from tests.simulation.combined.moves_back import MovesBack
+from tests.simulation.combined.mutants import COMBINED_MUTANTS, delete_topic
 from tests.simulation.combined.old_store import OldStore
 from tests.simulation.combined.old_volumes import OldVolumes
 from tests.simulation.combined.points import INTERVAL, SPAN, TAIL_INTERVAL, Points
@@ -216,6 +217,7 @@ EXAMPLES = {
         dataclasses.replace(_LOGS, machines=BROKERS + 1),
     ),
     "groups": Example((Groups, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),
+    "moves back": Example((MovesBack,), COMBINED_MUTANTS["removal-not-confirmed"].schedule),
     "blocked deletions": Example((BlockedDeletions,), _BLOCKED_DELETIONS),
     "tails": Example((Tails,), _TAILS),
     "troubled topics": Example((TroubledTopics,), TAIL_MUTANTS["large-chain-stops-tails"].schedule),

@@ -37,6 +37,7 @@ from tests.simulation.combined.local_limit import LocalLimit
 from tests.simulation.combined.losses import Losses
 from tests.simulation.combined.lost_sets import LostSets
 from tests.simulation.combined.moves import Moves
+from tests.simulation.combined.moves_back import MovesBack
 from tests.simulation.combined.old_store import OldStore
 from tests.simulation.combined.old_volumes import OldVolumes
 from tests.simulation.combined.points import Points
@@ -87,6 +88,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Deletion,
     Renames,
     Moves,
+    MovesBack,
     DefaultReplicas,
     Policies,
     UploadPauses,

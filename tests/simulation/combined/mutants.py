@@ -12,6 +12,7 @@ from tests.simulation.combined import (
     clocks,
     idle_topics,
     moves,
+    moves_back,
     racks,
     renames,
     status,
@@ -42,6 +43,7 @@ from strandline_broker.log.disk.changes import FileChanges
 from strandline_broker.log.state.append_times import AppendTimes, Mark
 from strandline_broker.replica import fetcher
 from strandline_broker.replica.compression import LeaderCompression
+from strandline_broker.replica.purging import ReplicaPurger
 from strandline_broker.seams.disk import Disk
 from strandline_broker.server.clocks.watch import ClockWatch
 from strandline_broker.server.link_watch import LinkWatch
@@ -215,6 +217,13 @@ COMBINED_MUTANTS: dict[str, CombinedMutant] = {
         topics=_COMPACTED,
         settings=FOLLOWER_READS,
         machines=BROKERS + 1,
+    ),
+    "removal-not-confirmed": CombinedMutant(
+        "a broker deletes a replica as soon as its view shows the removal",
+        lambda: [(ReplicaPurger, "_is_confirmed", lambda *_: True)],
+        moves_back.steps(4.0, COMPACTED, node=2, lag_s=3.0),
+        rule=moves_back.RULE,
+        topics=_COMPACTED,
     ),
     "followers-share-a-stream": CombinedMutant(
         "a leader compresses for all connections with one window",

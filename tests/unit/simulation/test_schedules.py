@@ -110,7 +110,7 @@ def test_combined_schedules_draw_the_faults_of_all_modes() -> None:
     features |= {"rename-topic", "apply-bare-topic", "mistype-retention", "lose-partition-sets"}
     features |= {"impair-store", "long-impairment", "limit-segments", "take-ids", "sicken"}
     features |= {"wrong-clock", "read-in-rack", "commit-offsets-in-transactions", "troubled-topics"}
-    features |= {"troubles-during-faults", "read-once"}
+    features |= {"troubles-during-faults", "read-once", "move-back"}
     tenants = {"add-tenants", "share-tenant-topic", "claim-access", "rename-user"}
     assert kinds == {*FAULTS, *TIER_FAULTS, *TRANSACTION_FAULTS, *operations, *features, *shares, *tenants}
 

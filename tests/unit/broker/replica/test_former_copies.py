@@ -6,6 +6,7 @@ import asyncio
 import errno
 from dataclasses import replace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 from uuid import UUID
 
 import pytest
@@ -24,6 +25,7 @@ from strandline_broker.replica.former_copies import (
     may_delete,
 )
 from strandline_cluster.model import PARTITION_SET, PartitionState, derive_topic_id, new_partition_set
+from strandline_cluster.stores.store import NotFound, Unavailable
 from strandline_cluster.views.cache import ClusterCache
 
 TOPIC_ID = derive_topic_id("u", "t")
@@ -39,6 +41,7 @@ class Broker:
         self.disk = SimDisk()
         self.view: Any = ClusterCache("dev")
         self.view.fresh_since = 0.0
+        self.view.store_responds = True
         self.start()
 
     def start(self) -> None:
@@ -55,6 +58,12 @@ class Broker:
         made = [] if state is None else [self._object(state)]
         self.view.replace(PARTITION_SET, made)
         asyncio.run(self.manager.reconcile())
+        self.read(state or NotFound("t"))
+
+    def read(self, stored: PartitionState | Exception) -> None:
+        """Let the broker compare its view with a store that has this state, or fails."""
+        get = AsyncMock(side_effect=[stored if isinstance(stored, Exception) else self._object(stored)])
+        asyncio.run(self.manager.delete_former_replicas(Mock(get=get)))
 
     @staticmethod
     def _object(state: PartitionState) -> dict[str, Any]:
@@ -125,6 +134,48 @@ def test_a_copy_is_deleted_when_other_replicas_have_all_of_it() -> None:
     assert KEY in broker.former
 
 
+ADDED_AGAIN = replace(HERE, leader=1, leader_epoch=6, partition_epoch=9)
+
+
+def broker_that_has_closed_its_replica() -> Broker:
+    broker = Broker()
+    broker.see(HERE)
+    broker.write()
+    broker.view.replace(PARTITION_SET, [broker._object(MOVED)])
+    asyncio.run(broker.manager.reconcile())
+    return broker
+
+
+@pytest.mark.parametrize("stored", [ADDED_AGAIN, NotFound("t"), Unavailable("timeout")])
+def test_a_copy_stays_until_the_store_has_the_state_of_the_view(stored: PartitionState | Exception) -> None:
+    broker = broker_that_has_closed_its_replica()
+    broker.read(stored)
+    assert broker.has_copy
+    broker.read(MOVED)
+    assert not broker.has_copy
+
+
+def test_a_replica_that_returns_before_the_confirmation_keeps_its_records() -> None:
+    broker = broker_that_has_closed_its_replica()
+    broker.read(ADDED_AGAIN)
+    broker.see(ADDED_AGAIN)
+    assert broker.manager.table.partition("t", 0).log.end_offset == 3
+
+
+def test_a_late_confirmation_does_not_count_for_a_second_removal() -> None:
+    broker = broker_that_has_closed_its_replica()
+
+    async def get_while_two_moves_arrive(*_: object) -> dict[str, Any]:
+        for state in (ADDED_AGAIN, replace(MOVED, partition_epoch=12)):
+            broker.view.replace(PARTITION_SET, [broker._object(state)])
+            await broker.manager.reconcile()
+        return broker._object(MOVED)
+
+    asyncio.run(broker.manager.delete_former_replicas(Mock(get=get_while_two_moves_arrive)))
+    asyncio.run(broker.manager.purge())
+    assert broker.has_copy
+
+
 def test_copies_left_by_an_older_version_are_deleted_too() -> None:
     broker = Broker()
     broker.see(HERE)
@@ -141,6 +192,7 @@ def test_a_full_disk_frees_copies_although_it_cannot_save_the_state() -> None:
     broker.write()
     broker.view.replace(PARTITION_SET, [broker._object(MOVED)])
     asyncio.run(broker.manager.purge())
+    broker.read(MOVED)
     assert not broker.has_copy
     assert broker.manager.table.find("t", 0) is None
 
