@@ -11,7 +11,7 @@ One *pass* of `reconcile` has these steps:
 2. Close the logs that are no longer assigned, and give each changed partition its role (`replica.roles`).
 3. Open the assigned logs that are closed (`replica.opening`). If that fails, the partition returns KAFKA_STORAGE_ERROR. A
    log that may be older than the cluster state assumes must pass the checks of `replica.old_logs`.
-4. Delete the logs that are no longer needed (`replica.purging`).
+4. Delete the logs of purged topics, and note the former replicas for `delete_former_replicas` (`replica.purging`).
 
 Two rules protect the data (docs/design/cluster.md#epochs and docs/design/cluster.md#isr-and-high-watermark):
 
@@ -467,6 +467,11 @@ class ReplicaManager:
         """Whether the view has changes that `reconcile` has not persisted."""
         return self._view.version != self._persisted_version
 
+    @property
+    def has_failed_deletions(self) -> bool:
+        """Whether the last purge could not delete a log, or could not record that deletion."""
+        return self._purger.needs_retry
+
     def reconcile_soon(self) -> None:
         """Schedule a call of `reconcile`."""
         if self.request_reconcile is not None:
@@ -508,6 +513,8 @@ class ReplicaManager:
 
     async def purge(self) -> None:
         """Delete the logs that the newest cluster state no longer needs, even if that state cannot be persisted.
+
+        A former replica is only closed until the store has confirmed its removal (`delete_former_replicas`).
 
         The next start may load an older state that still assigns a deleted replica here. `FormerCopies` covers that case.
         """
@@ -881,7 +888,7 @@ class ReplicaManager:
 
     async def open_unopened(self) -> None:
         """Retry opening the logs that are due, and retry failed deletions. Raises OSError as `reconcile` does."""
-        if self._unopened.any_due(self._clock.monotonic()) or self._purger.needs_retry:
+        if self._unopened.any_due(self._clock.monotonic()) or self.has_failed_deletions:
             await self.reconcile()
 
     def lost(self) -> Partition | None:

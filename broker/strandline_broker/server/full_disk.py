@@ -107,7 +107,9 @@ async def free_full_disk(
     is_recovery_due = manager.has_unsaved_state or bool(manager.table.failed())
     # Below the minimum ISR, the high watermark needs a follower that joins.
     is_join_due = isr_keeper.has_unpersisted_attempts
-    if not (is_retention_due or is_recovery_due or is_join_due):
+    # The deletion of a former replica is recorded first, and the store confirms it only after the state has been saved.
+    is_deletion_due = manager.has_failed_deletions
+    if not (is_retention_due or is_recovery_due or is_join_due or is_deletion_due):
         await reserve.resize_to_minimum()
         await _delete_expendable_data(reserve, upkeep, manager, clock)
         return

@@ -106,6 +106,29 @@ async def test_a_lower_retention_frees_a_follower_that_lags(tmp_path, has_bucket
         await cluster.in_sync(3)
 
 
+async def test_a_move_frees_a_full_volume(tmp_path):
+    async with site(tmp_path, None, brokers=3) as cluster:
+        await cluster.create()
+        await cluster.produce(*VALUES)
+        leader = cluster.leader().config.broker_id
+        full, other = (leader + 1) % 3, (leader + 2) % 3
+        disk = cluster.made.disk(full)
+        fill(disk)
+        await cluster.produce(*VALUES)
+        await asyncio.sleep(0.5)
+        fill(disk)  # as appends would
+        await cluster.produce(*VALUES)
+        await asyncio.sleep(3)
+        assert cluster.brokers[full].storage.health.full
+        partitions = ({"partition_index": 0, "replicas": [leader, other]},)
+        body = {"topics": ({"name": TOPIC, "partitions": partitions},), "timeout": 5000}
+        await ask(cluster, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 1, body)
+        await until(lambda: cluster.partition(full) is None)
+        await asyncio.sleep(0.1)
+        fill(disk)  # the saved cluster state may have become smaller
+        await until(lambda: not disk.exists(f"{TOPIC}-0"))
+
+
 async def test_restarts_do_not_use_up_the_reserve(tmp_path):
     async with site(tmp_path, None) as cluster:
         disk = await exhaust(cluster)
