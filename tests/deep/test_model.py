@@ -6,7 +6,15 @@ from collections.abc import Callable
 
 import pytest
 from tests.harness.search import sample
-from tests.model import configurations, leaving, points, replacing, tiering_configurations, transactions
+from tests.model import (
+    configurations,
+    leaving,
+    moves,
+    points,
+    replacing,
+    tiering_configurations,
+    transactions,
+)
 from tests.model.catalog import FOUND, name_of
 from tests.model.checker import System, explore
 from tests.model.mutant import Mutant
@@ -43,12 +51,17 @@ def small_leaving(_: int) -> System:
     return leaving.World(leaving.Switches())
 
 
+def small_moves(_: int) -> System:
+    return moves.World(moves.Switches())
+
+
 def small_transactions(number: int) -> System:
     return transactions.World(transactions.WORLDS[number], transactions.Switches())
 
 
 SMALL = [
     (small_leaving, 0),
+    (small_moves, 0),
     (small_replacing, 0),
     (small_points, 0),
     *((small_tails, number) for number in range(len(tails.WORLDS))),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.model import leaving, points, replacing, tiering_mutants, transactions
+from tests.model import leaving, moves, points, replacing, tiering_mutants, transactions
 from tests.model.mutant import Mutant
 from tests.model.mutants import MUTANTS
 from tests.model.rollback import catalog as rollback
@@ -15,6 +15,7 @@ ALL: tuple[Mutant, ...] = (
     *points.MUTANTS,
     *tails.MUTANTS,
     *leaving.MUTANTS,
+    *moves.MUTANTS,
     *transactions.MUTANTS,
     *rollback.MUTANTS,
 )

@@ -16,6 +16,7 @@ from functools import partial
 from tests.model import (
     configurations,
     leaving,
+    moves,
     points,
     replacing,
     tiering_configurations,
@@ -50,6 +51,7 @@ POINTS_HEADER = (
     "| states | depth | seconds |\n|---|---|---|---|---|---|---|---|---|---|---|"
 )
 LEAVING_HEADER = "| rounds | placements | restarts | states | depth | seconds |\n|---|---|---|---|---|---|"
+MOVES_HEADER = "| drops | connections | states | depth | seconds |\n|---|---|---|---|---|"
 TRANSACTIONS_HEADER = (
     "| version | transactions | late | coordinators | time-outs | restarts | states | depth | seconds |\n"
     "|---|---|---|---|---|---|---|---|---|"
@@ -162,6 +164,11 @@ def leaving_worlds() -> Worlds:
     return [(bounds, partial(leaving.World, leaving.Switches()))]
 
 
+def move_worlds() -> Worlds:
+    """Return the world of a follower that is dropped and added again."""
+    return [(f"| {moves.DROPS} | {moves.CONNECTIONS} |", partial(moves.World, moves.Switches()))]
+
+
 def transaction_worlds() -> Worlds:
     """Return the worlds of transactions."""
     found: list[tuple[str, Callable[[], System]]] = []
@@ -208,6 +215,7 @@ def main() -> int:
             "points",
             "tails",
             "leaving",
+            "moves",
             "transactions",
             "rollback",
         ),
@@ -224,6 +232,7 @@ def main() -> int:
         "points": (POINTS_HEADER, points_worlds(), points.MUTANTS),
         "tails": (rollback.HEADER, tails.WORLDS, tails.MUTANTS),
         "leaving": (LEAVING_HEADER, leaving_worlds(), leaving.MUTANTS),
+        "moves": (MOVES_HEADER, move_worlds(), moves.MUTANTS),
         "transactions": (TRANSACTIONS_HEADER, transaction_worlds(), transactions.MUTANTS),
         "rollback": (rollback.HEADER, rollback.WORLDS, rollback.MUTANTS),
     }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -25,6 +26,7 @@ from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_cluster.model import SLICE_SIZE, ReplicaRef
 from strandline_protocol.apis import ApiKey, RequestHeader
 from strandline_protocol.batch import Record, build_batch
+from strandline_protocol.errors import ErrorCode
 from strandline_protocol.fetch import decode_fetch
 from strandline_protocol.fetch_client import FetchedPartition, decode_fetch_response, encode_fetch_request
 from strandline_protocol.file_range import FileRange
@@ -180,6 +182,10 @@ class Waiter:
 
 class Connection:
     listener = SimpleNamespace(internal=True, name="B")
+    _ids = itertools.count(1)
+
+    def __init__(self) -> None:
+        self.id = next(self._ids)
 
 
 class Follower:
@@ -231,7 +237,7 @@ class Follower:
         parts = response if isinstance(response, list | tuple) else [response]
         data = b"".join(part.read() if isinstance(part, FileRange) else bytes(part) for part in parts)
         decoded = decode_fetch_response(memoryview(bytearray(data))[HEADER_BYTES:], VERSION)
-        assert decoded.error_code == 0
+        assert decoded.error_code == 0, ErrorCode(decoded.error_code).name
         epoch = self.session[1]
         self.session = (decoded.session_id, epoch + 1 if decoded.session_id else 0)
         self.rows = {row.index: row for _, rows in decoded.topics for row in rows}

@@ -363,6 +363,8 @@ class ReplicaFetchHandler:
         self._compression_streams: dict[Connection, CompressionStream] = {}
         self._ready: list[ReplicaFetchOperation] = []
         self._fetching_ids: set[int] = set()
+        # For each follower, the id of the newest connection on which it has fetched.
+        self._newest_connections: dict[int, int] = {}
 
     def take_fetching_ids(self) -> set[int]:
         """Return the followers that have sent a fetch since the last call."""
@@ -374,6 +376,11 @@ class ReplicaFetchHandler:
     ) -> Response | Pending:
         """Record the follower's progress. Respond immediately if there are records to send, or park the fetch."""
         version, correlation_id = header.api_version, header.correlation_id
+        # A follower uses one connection at a time, so a fetch on an older one was delayed. It may describe a log that a
+        # move has deleted since. A follower that still receives this error reconnects.
+        if connection.id < self._newest_connections.get(request.replica_id, 0):
+            return encode_fetch_response(version, correlation_id, int(ErrorCode.STALE_BROKER_EPOCH), 0, [])
+        self._newest_connections[request.replica_id] = connection.id
         now = self._clock.monotonic()
         self._fetching_ids.add(request.replica_id)
         try:

@@ -278,3 +278,15 @@ def test_a_fetch_from_before_two_moves_does_not_add_the_follower_to_the_isr(has_
         follower.ends[0], follower.changed = 0, {0}
     follower.fetch()
     assert may_join() != has_deleted_its_log
+
+
+def test_a_fetch_on_an_older_connection_does_not_count() -> None:
+    """It was delayed while one move deleted the follower's log, and another move added the follower again."""
+    leader = Leader(1)
+    older, newer = Follower(leader), Follower(leader)
+    leader.write(0)
+    newer.fetch()
+    older.ends[0] = 1
+    with pytest.raises(AssertionError, match="STALE_BROKER_EPOCH"):
+        older.fetch()
+    assert leader.partitions[0].high_watermark == 0

@@ -43,6 +43,7 @@ class Link(Connection):
     """A connection from the real fetcher to the real handler."""
 
     def __init__(self, handler):
+        super().__init__()
         self.handler = handler
         self.is_broken = False
 
