@@ -46,6 +46,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.stores.store import ClusterStore, StoreError, Unavailable
 from strandline_cluster.views.lazy_partitions import in_steps
+from strandline_protocol.errors import KafkaError
 
 if TYPE_CHECKING:
     from strandline_broker.replica.manager import ReplicaManager
@@ -101,7 +102,7 @@ class Participant:
             await self._announce()
             try:
                 await self._act_on_phase(write_back)
-            except StoreError as error:
+            except (StoreError, KafkaError, OSError) as error:
                 self._note_error(str(error)[:_MAX_ERROR_LENGTH])
             else:
                 self._note_error("")
@@ -128,7 +129,10 @@ class Participant:
             await self._keeper.update()
 
     async def _act_on_phase(self, write_back: WriteBack) -> None:
-        """Do what the current phase in the ClusterState requires of this broker. Raises StoreError."""
+        """Do what the current phase in the ClusterState requires of this broker.
+
+        Raises StoreError, and KafkaError or OSError if an overruled log cannot be changed.
+        """
         if not self._frozen.versions:  # only `_describe_view` sets them, so it has not completed yet
             await self._describe_view()
         state = await read_state(self._store, self._view.cluster_name)

@@ -763,6 +763,8 @@ class Broker:
             await self._reconcile_at_start()
         self.tasks.keep(self._view_follower.run)
         self.tasks.keep(self.replication.admit_copies)
+        # The start waits for a current view, and a frozen view stays frozen until its overruled logs work again.
+        self.log_failures.start(self.tasks)
         self.tasks.every(
             CONFIRMATION_INTERVAL_S, partial(self.replica_manager.delete_former_replicas, self.store)
         )
@@ -802,7 +804,6 @@ class Broker:
         self.tasks.every(UPDATE_INTERVAL_S, self._pace_copying)
         self.tasks.every(WATCH_INTERVAL_S, self._watch_transactions)
         self.tasks.every(ORPHAN_CHECK_INTERVAL_S, self._end_orphaned_transactions)
-        self.log_failures.start(self.tasks)
         self.tasks.every(RETRY_INTERVAL_S, self._announce_unopened)
         self.tasks.keep(self.groups.losses.check_continuously)
         self.tasks.every(self.config.offsets_retention_check_interval_ms / 1000, self.groups.retention.expire)

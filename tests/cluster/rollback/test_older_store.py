@@ -11,6 +11,7 @@ from tests.harness.restore.older_store import STAMPS_ADVANCE_S, site_with_topic
 from tests.virtual.store_server import Snapshot
 from tests.virtual.virtual_run import run_on_virtual_time
 
+from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.server import registration, volume
 from strandline_cluster import model
 from strandline_cluster.access.acl import AclRule, Operation, Permission, ResourceType
@@ -342,6 +343,30 @@ async def test_a_witness_that_returns_after_another_history_was_chosen_is_overru
         await site.recovered()
         await asyncio.gather(*map(site.three.start, current))
         await site.assert_serves(b"old", b"own")
+
+
+async def test_a_starting_broker_is_overruled_although_a_log_has_failed(tmp_path, monkeypatch, caplog):
+    """Its view stays frozen until the log is truncated, so the log's retry must not wait for a current view."""
+    overrule, failed_managers = ReplicaManager.overrule, set()
+
+    async def overrule_after_disk_error(manager, *, truncate, set_aside):
+        if truncate and manager not in failed_managers:
+            failed_managers.add(manager)
+            for key in truncate:
+                manager.table.open[key].log.fail("an I/O error")
+        await overrule(manager, truncate=truncate, set_aside=set_aside)
+
+    monkeypatch.setattr(ReplicaManager, "overrule", overrule_after_disk_error)
+    async with site_with_topic(tmp_path) as site:
+        _, stale, current = await lead_alone(site)
+        await site.three.crash(stale, seen=False)
+        site.launch(*current)
+        await until(lambda: site.recovery.is_frozen)
+        site.launch(stale)
+        await site.recovered()
+        await site.assert_serves(b"old", b"new")
+    assert failed_managers
+    assert "a step of the recovery failed; retrying: KAFKA_STORAGE_ERROR" in caplog.text
 
 
 async def test_a_volume_that_was_drained_and_discarded_after_the_backup_is_no_second_history(tmp_path):
