@@ -20,7 +20,7 @@ _MAX_GROUPS = 50
 
 
 def lag_warnings(plan: RestorePlan) -> Iterator[str]:
-    """Yield a warning for the partitions that lag, one for their groups, and one for their transactions."""
+    """Yield warnings for the partitions that lag, for their groups, and for their transactions."""
     lagging = plan.lagging
     if lagging:
         causes = "; ".join(_describe(lagging)[:_MAX_CAUSES])
@@ -34,6 +34,14 @@ def lag_warnings(plan: RestorePlan) -> Iterator[str]:
         return
     if not basis.verdict.is_whole:
         yield f"transactions that wrote to {basis.verdict.culprits} may be split"
+    topic_names = {topic.keys.topic_id: topic.keys.topic for topic in plan.copied_topics}
+    deleted_splits = sorted(
+        f"{topic_names[topic_id]}-{index}"
+        for topic_id, index in basis.verdict.deleted_splits
+        if topic_id in topic_names
+    )
+    if deleted_splits:
+        yield f"transactions that wrote to {first_names(deleted_splits)} may be split after an undelete"
     if basis.passed_over is not None:
         time = format_time(basis.passed_over.taken_at_ms)
         yield (

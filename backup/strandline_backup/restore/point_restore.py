@@ -18,13 +18,13 @@ is restored as it is, and the third is dropped. The second is replaced by a *der
 | unknown to the point, so created after it | empty |
 | of an internal topic | the point's snapshot of offsets, or empty |
 
-Topic manifests are always the newest ones. `with_unrecorded_deletions` corrects those that no broker could update.
+Topic manifests are always the newest ones. `with_unrecorded_deletions` corrects those that contradict the cut.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 from uuid import UUID
@@ -131,25 +131,42 @@ def _add_vanished_partitions(
             partitions.setdefault((topic_id, index), placeholder)
 
 
-def with_unrecorded_deletions(point: Point, topics: Sequence[FoundTopic]) -> list[FoundTopic]:
+def with_unrecorded_deletions(
+    point: Point, topics: Sequence[FoundTopic], deleted_splits: Iterable[PartitionId]
+) -> list[FoundTopic]:
     """Return the topics with the deletions and undeletes that a cut shows and their topic manifests lack.
 
-    While partition 0 is offline, the manifest is outdated if the source ran 0.7.0, or if the substitute's write failed. A
-    deleted topic must not come back as a live one, because no cut judges the transactions in deleted topics.
+    The cut overrules a manifest in two cases:
+
+    - The topic has a partition in `deleted_splits` (see `Verdict`), so it would show a part of a transaction if it were
+      live. Its tombstone may not have been stored yet, or the topic may have been undeleted after the cut.
+    - Partition 0 is offline, and the manifest is older than the cut. The source ran 0.7.0, or the substitute's write
+      failed.
     """
-    return [_with_unrecorded_deletion(point, topic) for topic in topics]
+    splitting_ids = {topic_id for topic_id, _ in deleted_splits}
+    return [
+        _with_state_of_cut(point, topic)
+        if topic.keys.topic_id in splitting_ids or _may_be_outdated(point, topic)
+        else topic
+        for topic in topics
+    ]
 
 
-def _with_unrecorded_deletion(point: Point, topic: FoundTopic) -> FoundTopic:
-    manifest, lag = topic.manifest, point.lagging.get((topic.keys.topic_id, 0))
-    if manifest is None or topic.is_purged or lag is None or lag.reason != OFFLINE:
-        return topic
+def _may_be_outdated(point: Point, topic: FoundTopic) -> bool:
+    """Return whether partition 0 is offline in the cut, and no broker has written the topic manifest since the cut."""
+    lag = point.lagging.get((topic.keys.topic_id, 0))
+    if topic.manifest is None or lag is None or lag.reason != OFFLINE:
+        return False
+    return topic.manifest.written_at_ms <= point.taken_at_ms
+
+
+def _with_state_of_cut(point: Point, topic: FoundTopic) -> FoundTopic:
+    """Return the topic as deleted or live, as the cut shows it. A purged topic stays purged."""
     is_deleted_in_cut = topic.keys.topic_id not in point.topics
-    has_returned = manifest.written_at_ms > point.taken_at_ms
-    if has_returned or topic.is_deleted == is_deleted_in_cut:
+    if topic.manifest is None or topic.is_purged or topic.is_deleted == is_deleted_in_cut:
         return topic
     deleted_at_ms = point.taken_at_ms if is_deleted_in_cut else None
-    return replace(topic, manifest=replace(manifest, deleted_at_ms=deleted_at_ms))
+    return replace(topic, manifest=replace(topic.manifest, deleted_at_ms=deleted_at_ms))
 
 
 def count_offsets_from(manifest: Manifest, offset: int) -> int:

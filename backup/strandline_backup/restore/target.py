@@ -348,8 +348,8 @@ async def _state_at_point(
             await check_point(source, point)
         if tails.are_expected and not request.allows_gaps:
             await check_lost_tails(source, tails.listing, chain, basis)
-    newest = with_unrecorded_deletions(basis.point, newest)
-    topics = with_unrecorded_deletions(basis.point, topics)
+    newest = with_unrecorded_deletions(basis.point, newest, basis.verdict.deleted_splits)
+    topics = with_unrecorded_deletions(basis.point, topics, basis.verdict.deleted_splits)
     return SourceState(newest, topics, tails, basis)
 
 

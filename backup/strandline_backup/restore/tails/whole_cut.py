@@ -13,6 +13,8 @@ records. Brokers store with each cut which partitions may split transactions. A 
 The table applies after unusable tails are dropped, so damage never leads to a split transaction. In addition:
 
 - Partitions of topics that the restore leaves out do not count. A verdict that names no partition counts as not whole.
+- Partitions of topics that the cut shows as deleted do not count either. If they may split transactions, the topic comes
+  back deleted, even if its topic manifest lacks the deletion or shows a later undelete.
 - A partition that lags in the point has no pinned manifest. It is restored from its newest one, like an uncovered
   partition, and is reported as uncovered unless it ends exactly at the cut's end.
 - If such a partition has returned, later tails can pass an earlier or selected cut. That cut is then whole only if the
@@ -54,6 +56,8 @@ class Verdict(NamedTuple):
     is_whole: bool
     splits: tuple[str, ...] = ()
     """The names of the partitions that may split transactions."""
+    deleted_splits: frozenset[PartitionId] = frozenset()
+    """Further such partitions, which do not count because the cut shows their topics as deleted."""
 
     @property
     def culprits(self) -> str:
@@ -101,8 +105,9 @@ def verdict_of(
         topics = tail.topics  # A topic that was deleted since the point no longer counts.
         splits |= tail.splits
         taken_at_ms, is_whole = tail.head.taken_at_ms, is_whole and tail.head.is_whole
+    deleted_splits = frozenset((topic_id, index) for topic_id, index in splits if topic_id not in topics)
     if is_whole and not overruns:
-        return Verdict(taken_at_ms, is_whole=True)
+        return Verdict(taken_at_ms, is_whole=True, deleted_splits=deleted_splits)
     names = sorted(
         f"{topics[topic_id].name}-{index}"
         for topic_id, index in splits
@@ -110,7 +115,7 @@ def verdict_of(
     )
     # A topic that is left out lacks its part of every transaction, so its lag changes nothing.
     are_all_left_out = bool(splits) and not names
-    return Verdict(taken_at_ms, are_all_left_out, tuple(names))
+    return Verdict(taken_at_ms, are_all_left_out, tuple(names), deleted_splits)
 
 
 def up_to_last_whole(point: Point, chain: Chain) -> Chain:

@@ -6,7 +6,7 @@ from uuid import UUID
 import pytest
 from tests.harness.mutation.source_mutant import mutate
 from tests.harness.restore.copied_logs import NEWEST, copied, copy_of, on_loop, planned, report_of
-from tests.harness.tiered.bucket_support import OLD, ORDERS
+from tests.harness.tiered.bucket_support import OLD, ORDERS, put_topic
 from tests.harness.tiered.built_tails import BuiltSource
 from tests.virtual.memory_store import MemoryStore
 
@@ -18,6 +18,7 @@ from strandline_backup.restore.whole_point import naming_whole_point
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_cluster.validation.quantity import format_time
 from strandline_tiered.formats.keys import TopicKeys
+from strandline_tiered.formats.topic_manifest import encode_topic_manifest
 from strandline_tiered.reading.tail_check import check_tails
 from strandline_tiered.tails.tail import encode_tail
 
@@ -332,6 +333,67 @@ async def test_a_topic_that_was_deleted_after_the_point_does_not_split():
     assert (await ledger.restored())[0][0] == 3
 
 
+async def deleted_while_lagging(*, has_new_point=False):
+    """Return a ledger whose last cut shows `credits` as deleted, and lacks a transfer there. It has no topic tombstone."""
+    ledger = await Ledger.start()
+    ledger.lag(ledger.credits)
+    ledger.lagging[ledger.credits.id] = ledger.lagging[ledger.credits.id]._replace(reason="unreadable")
+    ledger.transfer()
+    ledger.splits.add(ledger.credits.id)
+    del ledger.topics[CREDITS.topic_id]
+    await (ledger.point() if has_new_point else ledger.tail())
+    return ledger
+
+
+async def undelete_credits(ledger):
+    """Store a live topic manifest that is newer than the last cut."""
+    manifest = await put_topic(ledger.store, CREDITS, 1, epoch=9)
+    later = replace(manifest, name=manifest.name._replace(sequence=2), written_at_ms=ledger.now_ms + 1)
+    await ledger.store.put(CREDITS.key(later.name), (encode_topic_manifest(later),))
+
+
+async def assert_credits_stays_deleted(ledger):
+    copy = await copied(ledger.store, into=MemoryStore())
+    assert [topic.keys.topic for topic in copy.plan.topics.topics] == ["orders"]
+    assert [topic.keys.topic for topic in copy.plan.topics.deleted] == ["credits"]
+    status = report_of(copy).status_fields()
+    assert status["point"]["time"] == ledger.time
+    assert "credits-0" in warning_with("may be split after an undelete", status)
+
+
+@pytest.mark.parametrize("has_new_point", [False, True])
+@on_loop
+async def test_a_deleted_topic_that_splits_stays_deleted_before_its_tombstone_is_stored(has_new_point):
+    await assert_credits_stays_deleted(await deleted_while_lagging(has_new_point=has_new_point))
+
+
+@on_loop
+async def test_an_undelete_after_the_cut_does_not_revive_a_topic_that_splits():
+    ledger = await deleted_while_lagging()
+    await undelete_credits(ledger)
+    await assert_credits_stays_deleted(ledger)
+
+
+@on_loop
+async def test_a_deleted_topic_stays_deleted_if_its_uploads_pass_the_cut_with_a_transaction():
+    ledger = await Ledger.start()
+    ledger.lag(ledger.credits)
+    del ledger.topics[CREDITS.topic_id]
+    await ledger.point()
+    await undelete_credits(ledger)
+    ledger.transfer()
+    await ledger.upload(ledger.credits)
+    await assert_credits_stays_deleted(ledger)
+
+
+@on_loop
+async def test_a_deleted_topic_that_splits_is_restored_on_request_with_a_warning():
+    ledger = await deleted_while_lagging()
+    counts, status = await ledger.restored(choice=Choice(include_deleted=True))
+    assert counts == [3, 2]
+    assert "credits-0" in warning_with("may be split after an undelete", status)
+
+
 def _in_verdict(original, replacement):
     return at_tail, "verdict_of", original, replacement
 
@@ -360,6 +422,10 @@ MUTANTS = {
     "counts topics that were deleted": (
         _in_verdict("topics = tail.topics", "topics = point.topics"),
         test_a_topic_that_was_deleted_after_the_point_does_not_split,
+    ),
+    "revives a deleted topic that splits": (
+        (target, "with_unrecorded_deletions", "topic.keys.topic_id in splitting_ids or ", ""),
+        test_an_undelete_after_the_cut_does_not_revive_a_topic_that_splits,
     ),
     "ignores a transaction after the cut": (
         (at_tail, "find_overruns", "partition in last.splits", "False"),
