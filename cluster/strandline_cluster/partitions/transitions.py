@@ -116,15 +116,14 @@ def reachable_default_min_isr(states: Collection[PartitionState], current: int) 
     """Return the default `min.insync.replicas` for the partitions of a slice, whose minimum is now `current`.
 
     Only replicas that a partition has and keeps after its moves count. The minimum rises only if every partition meets it,
-    so that the change stops no write. A shrinking ISR never lowers it.
+    so that the change stops no write. It falls only if no partition keeps enough replicas for it, so that a small partition
+    does not weaken the others. A shrinking ISR never lowers it.
     """
-    replicas = min(
-        (min(len(state.replicas) - len(state.adding), len(target_of(state))) for state in states), default=0
-    )
-    wanted = default_min_isr(replicas)
-    if wanted > current and any(len(state.isr) < wanted for state in states):
-        return current
-    return wanted
+    kept = [min(len(state.replicas) - len(state.adding), len(target_of(state))) for state in states]
+    wanted = default_min_isr(min(kept, default=0))
+    if wanted > current:
+        return wanted if all(len(state.isr) >= wanted for state in states) else current
+    return min(current, default_min_isr(max(kept, default=0)))
 
 
 def generation_matches(ref: ReplicaRef, live: Live) -> bool:

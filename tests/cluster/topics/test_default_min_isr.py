@@ -120,6 +120,44 @@ async def test_the_minimum_follows_a_drain_and_comes_back(tmp_path, is_retained)
         assert len(states(three)[0].isr) == 3
 
 
+async def drop_last_replica(three: Trio, index: int) -> None:
+    move = {"partition_index": index, "replicas": states(three)[index].replicas[:2]}
+    body = {"topics": [{"name": TOPIC, "partitions": [move]}], "timeout": 5000}
+    await ask(three, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 1, body)
+    await until(lambda: len(states(three)[index].replicas) == 2)
+    await asyncio.sleep(5)
+
+
+async def test_a_partition_with_two_replicas_does_not_weaken_one_with_three(tmp_path):
+    async with trio(tmp_path) as three:
+        await apply_bare_topic(three, partitions=2)
+        await has_replicas(three, 3)
+        await drop_last_replica(three, 1)
+        await crash_followers(three)
+        assert await three.write(b"a") == [ErrorCode.NOT_ENOUGH_REPLICAS]
+
+
+async def test_the_minimum_falls_with_the_last_partition_that_had_three_replicas(tmp_path):
+    async with trio(tmp_path) as three:
+        await apply_bare_topic(three, partitions=2)
+        await has_replicas(three, 3)
+        await drop_last_replica(three, 0)
+        await drop_last_replica(three, 1)
+        assert head(three).min_insync_replicas == 1
+
+
+async def test_partitions_added_while_a_broker_is_down_do_not_lower_the_minimum(tmp_path):
+    async with trio(tmp_path) as three:
+        await apply_bare_topic(three)
+        await has_replicas(three, 3)
+        await three.stop(2)
+        await asyncio.sleep(120)
+        await patch_spec(three.made.store, TOPIC_KIND, TOPIC, "partitions", 2)
+        await asyncio.sleep(10)
+        assert [len(state.replicas) for state in states(three)] == [3, 2]
+        assert head(three).min_insync_replicas == 2
+
+
 async def test_the_offsets_log_needs_one_replica_after_a_scale_down_to_two_brokers(tmp_path):
     async with trio(tmp_path) as three:
         await reports(three, CLUSTER, "Ready")
