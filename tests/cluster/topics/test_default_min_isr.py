@@ -158,6 +158,18 @@ async def test_partitions_added_while_a_broker_is_down_do_not_lower_the_minimum(
         assert head(three).min_insync_replicas == 2
 
 
+async def test_a_partition_added_while_a_rack_is_down_accepts_writes_at_once(tmp_path):
+    async with trio(tmp_path, racks=["a", "a", "b"]) as three:
+        await apply_bare_topic(three)
+        await has_replicas(three, 3)
+        await three.stop(2)
+        await asyncio.sleep(120)
+        await patch_spec(three.made.store, TOPIC_KIND, TOPIC, "partitions", 2)
+        assert await three.write(b"a", index=1) == [0]
+        await three.start(2)
+        await has_replicas(three, 3)
+
+
 async def test_the_offsets_log_needs_one_replica_after_a_scale_down_to_two_brokers(tmp_path):
     async with trio(tmp_path) as three:
         await reports(three, CLUSTER, "Ready")

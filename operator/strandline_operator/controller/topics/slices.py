@@ -221,7 +221,9 @@ def place(
         placed = existing.partitions if existing is not None else ()
         numbers = range(first_number + len(placed), first_number + size)
         near = {broker_id for state in placed for broker_id in state.replicas}
-        states = placer.place_chosen(numbers, sizing.factor, config, chosen, near)
+        # New partitions must meet the slice's default minimum ISR, which can be above the default for their own replicas.
+        slice_config = existing.stored_config | config if existing is not None else config
+        states = placer.place_chosen(numbers, sizing.factor, slice_config, chosen, near)
         if existing is None:
             actions.append(
                 create_slice(
