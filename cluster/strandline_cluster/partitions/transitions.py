@@ -118,12 +118,20 @@ def reachable_default_min_isr(states: Collection[PartitionState], current: int) 
     Only replicas that a partition has and keeps after its moves count. The minimum rises only if every partition meets it,
     so that the change stops no write. It falls only if no partition keeps enough replicas for it, so that a small partition
     does not weaken the others. A shrinking ISR never lowers it.
+
+    A rise waits for partitions that have yet to grow, but not for those that a Kafka client has resized, which never do.
     """
-    kept = [min(len(state.replicas) - len(state.adding), len(target_of(state))) for state in states]
-    wanted = default_min_isr(min(kept, default=0))
+    regular = [state for state in states if not state.overrides_factor] or states
+    wanted = default_min_isr(min(map(_kept_replica_count, regular), default=0))
     if wanted > current:
-        return wanted if all(len(state.isr) >= wanted for state in states) else current
-    return min(current, default_min_isr(max(kept, default=0)))
+        is_met = all(len(state.isr) >= effective_min_isr(wanted, state) for state in states)
+        return wanted if is_met else current
+    return min(current, default_min_isr(max(map(_kept_replica_count, states), default=0)))
+
+
+def _kept_replica_count(state: PartitionState) -> int:
+    """Return the number of replicas that a partition has now, or after its moves if that is lower."""
+    return min(len(state.replicas) - len(state.adding), len(target_of(state)))
 
 
 def generation_matches(ref: ReplicaRef, live: Live) -> bool:

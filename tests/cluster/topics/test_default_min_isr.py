@@ -146,6 +146,20 @@ async def test_the_minimum_falls_with_the_last_partition_that_had_three_replicas
         assert head(three).min_insync_replicas == 1
 
 
+async def test_the_minimum_returns_after_a_drain_although_one_partition_keeps_two_replicas(tmp_path):
+    async with trio(tmp_path) as three:
+        await apply_bare_topic(three, partitions=2)
+        await has_replicas(three, 3)
+        await drop_last_replica(three, 1)
+        await set_cluster(three, drainedBrokers=[states(three)[1].replicas[0]])
+        await has_minimum(three, 1)
+        await set_cluster(three, drainedBrokers=[])
+        await asyncio.sleep(60)
+        assert [len(state.isr) for state in states(three)] == [3, 2]
+        await crash_followers(three)
+        assert await three.write(b"a") == [ErrorCode.NOT_ENOUGH_REPLICAS]
+
+
 async def test_partitions_added_while_a_broker_is_down_do_not_lower_the_minimum(tmp_path):
     async with trio(tmp_path) as three:
         await apply_bare_topic(three)
