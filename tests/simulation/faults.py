@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from tests.simulation.probes import Probes
 
 CLOCK_OFF_MS = 3_600_000
-_USUAL_CAPACITY = 1 << 40
+USUAL_CAPACITY = 1 << 40
 
 
 class Faults:
@@ -100,7 +100,7 @@ class Faults:
             cluster.bucket.heal()
         for node in cluster.nodes:
             node.speed.stall_s = node.speed.hangs_until = 0.0
-            node.disk.capacity = _USUAL_CAPACITY
+            node.disk.capacity = USUAL_CAPACITY
             node.disk.clear_faults()
             node.disk.on_operation = None
             if node.process is not None:
@@ -278,7 +278,7 @@ class Faults:
         used = node.disk.capacity - node.disk.free_bytes()
         node.disk.capacity = used + details["room"]
         await asyncio.sleep(details["lasts"])
-        node.disk.capacity = _USUAL_CAPACITY
+        node.disk.capacity = USUAL_CAPACITY
 
     async def _failing_sync(self, details: dict[str, Any]) -> None:
         node = self._node(details)

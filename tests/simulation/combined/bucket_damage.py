@@ -1,7 +1,8 @@
 """Flipped bits and vanished objects in the bucket, and a bucket that is slow, hangs or denies one operation.
 
 Damage is injected only while a good copy exists, so all of it must be repaired. If another fault or a move takes the copy
-away, the damage is undone, as by an administrator who puts the object back. Local retention must never take it away.
+away, the damage is undone, as by an administrator who puts the object back. Local retention must never take it away,
+except on a full volume that has not learned of the damage.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from tests.simulation.bucket import short
 from tests.simulation.combined.feature import Action, Draft, Feature, LivePartition, World
+from tests.simulation.faults import USUAL_CAPACITY
 from tests.simulation.schedule import TopicPlan
 from tests.virtual.loop import current_process
 
@@ -136,7 +138,10 @@ class BucketDamage(Feature):
 
         def watched(log: Log, count: int, *, is_urgent: bool) -> int:
             if log.directory.rpartition("/")[2] == f"{KEPT}-0" and log.tier is not None:
-                self._check_deletion(log.segments[count].base_offset, log.tier.log_start)
+                end = log.segments[count].base_offset
+                # A full volume does not wait for the last check, but it must keep a guarded range.
+                if not (is_urgent and end <= log.tier.guarded_from and self._is_volume_full()):
+                    self._check_deletion(end, log.tier.log_start)
             return remove_first(log, count, is_urgent=is_urgent)
 
         return [(retention, "_remove_first", watched), (scrub, "FRESH_S", 0.0), *self._misreads.patches()]
@@ -247,6 +252,13 @@ class BucketDamage(Feature):
                 is_needed = not any(other > key and other.endswith(suffix) for other in others)
             if is_needed:
                 yield key
+
+    def _is_volume_full(self) -> bool:
+        """Whether a fault has taken the free space of the broker whose code is running."""
+        nodes = self.world.cluster.nodes
+        return any(
+            node.process is current_process() and node.disk.capacity < USUAL_CAPACITY for node in nodes
+        )
 
     def _check_deletion(self, end: int, log_start: int) -> None:
         for key in self._unrepaired():
