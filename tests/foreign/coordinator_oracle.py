@@ -18,6 +18,7 @@ from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode, KafkaError
 
 _PATTERN_KEY = "0010"
+_FAILED_DOWNGRADE = ("NullPointerException", "Assignment.partitions()", "fromConsumerGroup")
 _STALE = (ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.ILLEGAL_GENERATION)
 # Either coordinator may choose any classic member as the leader. Topic ids in commit responses are only echoed.
 _IGNORED_FIELDS = {"error_message", "leader", "skip_assignment", "authorized_operations", "throttle_time"}
@@ -37,7 +38,7 @@ _NOT_ON_THE_WIRE = {
 
 
 class KnownDifferenceError(Exception):
-    """The coordinators differ on purpose, so the rest of the sequence cannot be compared."""
+    """The coordinators differ on purpose or because of a bug in Kafka, so the rest of the sequence cannot be compared."""
 
 
 class GivenUuids(random.Random):
@@ -80,6 +81,8 @@ class ComparedCoordinator(Coordinator):
         self._oracle.stdin.write(json.dumps({"uuid": self._uuids.uuid.hex, **command}) + "\n")
         self._oracle.stdin.flush()
         result = json.loads(self._oracle.stdout.readline())
+        if all(part in (result["failure"] or "") for part in _FAILED_DOWNGRADE):
+            raise KnownDifferenceError("Kafka cannot downgrade a group if a member never had a target")
         assert not result["failure"], result["failure"]
         self._kafka_responses |= result["responses"]
         self._kafka_log += [
@@ -280,18 +283,32 @@ class ComparedCoordinator(Coordinator):
             return value[:2], sorted((topic_id, sorted(partitions)) for topic_id, partitions in found.items())
         return value
 
+    def _has_unsubscribed_topic(self, assignment):
+        """Whether a member of a consumer group gets a partition outside its subscription."""
+        if not self.shard.is_consumer_group(GROUP):
+            return False
+        names = {topic.topic_id.hex(): topic.name for topic in self.cluster.by_name.values()}
+        for member_id, partitions in assignment.items():
+            member = self.group.members[member_id]
+            assigned = {names[partition.partition("-")[0]] for partition in partitions}
+            if not assigned <= member.topic_names | self.group.matched_topics(member):
+                return True
+        return False
+
     def _compare_assignment(self, computed, given):
         ours = {
             member: {f"{topic}-{index}" for topic, found in given.get(member, {}).items() for index in found}
             for member in computed["before"]
         }
         kafka = {member: set(computed["after"].get(member, ())) for member in ours}
+        if self._has_unsubscribed_topic(kafka) and not self._has_unsubscribed_topic(ours):
+            raise KnownDifferenceError("Kafka assigns a topic to a member that does not subscribe to it")
         assert Counter(p for found in ours.values() for p in found) == Counter(
             p for found in kafka.values() for p in found
         )
         kind = computed["assignor"]
         if kind == "range":
-            assert ours == kafka
+            assert ours == kafka, f"range: {_difference(ours, kafka)}"
         else:
             kind += ", equal subscriptions" if computed["homogeneous"] else ", different subscriptions"
             imbalance = [sum(len(found) ** 2 for found in one.values()) for one in (ours, kafka)]
@@ -300,8 +317,8 @@ class ComparedCoordinator(Coordinator):
                 for one in (ours, kafka)
             ]
             if computed["homogeneous"]:
-                assert imbalance[0] == imbalance[1]
-                assert moves[0] <= moves[1]
+                assert imbalance[0] == imbalance[1], f"balance: {_difference(ours, kafka)}"
+                assert moves[0] <= moves[1], f"moves: {_difference(ours, kafka)}"
             for index, name in enumerate(("Strandline", "Kafka")):
                 self.counts[f"{kind}: squared loads, {name}"] += imbalance[index]
                 self.counts[f"{kind}: moves, {name}"] += moves[index]
