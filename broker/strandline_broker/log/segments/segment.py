@@ -837,7 +837,8 @@ class Segment:
         self._reread_tail()
         last_indexed_offset = max(self._offset_index.last_offset, self._time_index.last_entry[1])
         # An empty index reports the base offset, which is no error even in an empty segment.
-        if last_indexed_offset >= self.next_offset and last_indexed_offset > self.base_offset:
+        has_entries = len(self._offset_index) > 0 or len(self._time_index) > 0
+        if has_entries and last_indexed_offset >= self.next_offset:
             logger.warning("%s: its index goes beyond its end, rebuilding it", self.path)
             self._build_indexes()
             self._reread_tail()
