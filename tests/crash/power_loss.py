@@ -31,6 +31,7 @@ from strandline_broker.log.disk.shared_sync import sync_together
 from strandline_broker.log.disk.spares import Spares
 from strandline_broker.log.log import Log, SyncWork
 from strandline_broker.log.manager import LogManager
+from strandline_broker.replica.good_copies import restored_header
 from strandline_protocol.batch import read_header, set_leader_epoch
 from strandline_protocol.errors import ErrorCode, KafkaError
 
@@ -88,6 +89,23 @@ class World:
         )
 
 
+class AwaitsRepair(Exception):  # noqa: N818 - it reports no error
+    """A log needs a repair, which only a whole broker can run, so its seed ends."""
+
+
+def _has_torn_offset(log: Log, acked_end: int) -> bool:
+    """Whether the only damage is in unacknowledged batches that a broker repairs from their own records.
+
+    A lost sector can end within a batch's header. If it has cleared one bit of the offset, recovery keeps the batch.
+    """
+    damage = [(segment, damaged) for segment in log.segments for damaged in segment.damage]
+    return bool(damage) and all(
+        damaged.first_offset >= acked_end
+        and restored_header(log, damaged, segment.pread(damaged.end - damaged.start, damaged.start))
+        for segment, damaged in damage
+    )
+
+
 class Session:
     """One process. Every method may end in PowerLoss."""
 
@@ -118,6 +136,8 @@ class Session:
             log = self.open(topic)
             if self.manager.clean_start:
                 demand(log.recovery.clean, f"{log} was recovered after a clean stop: {log.recovery.reason}")
+            if _has_torn_offset(log, topic.model.acked_end):
+                raise AwaitsRepair
             topic.model.check(log)
             topic.model.check_producers(log, world.clock.now_ms())
             written_end = world.written_ends.get(topic.name, 0)
@@ -480,6 +500,8 @@ def run_seed(seed: int, *, sessions: int = SESSIONS, operations: int = OPERATION
         world.disk.on_operation = None
         world.disk.capacity = DEFAULT_CAPACITY_BYTES
         Session(world)
+    except AwaitsRepair:
+        world.note("repair")
     except PowerLoss:
         raise AssertionError("the power cannot fail here") from None
     except Exception as error:

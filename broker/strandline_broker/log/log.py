@@ -439,7 +439,7 @@ class Log:
             has_records=self.size_bytes > 0,
         )
         # The files that the next sync covers, apart from the active segment (`_active_dirty`).
-        self._dirty_files: list[File | ClosedFile] = []
+        self._dirty_files: list[File | ClosedFile] = [*loaded.unsynced_indexes]
         # Indexes and snapshots that are written, and whose sync `_sync_companions` has yet to schedule.
         self._companions: list[File | ClosedFile] = []
         # The offsets of the rolls whose companions are being synced. The recovery point does not pass them.

@@ -132,6 +132,8 @@ class LoadedLog:
     report: RecoveryReport
     names_dirty: bool
     """Whether the directory may have unsynced entries. The first sync makes them durable."""
+    unsynced_indexes: list[ClosedFile]
+    """The rebuilt indexes of sealed segments. The first sync makes them durable, and until then recovery rebuilds them."""
 
 
 class _UnprovenRange(NamedTuple):
@@ -210,6 +212,8 @@ class _Loader:
         """Whether this loader has synced the directory."""
         self.dirty: list[ClosedFile] = []
         """The files of the validated segments, which may need a sync."""
+        self.unsynced_indexes: list[ClosedFile] = []
+        """The rebuilt indexes of sealed segments, which are also in `dirty`."""
         self.unproven: list[_UnprovenRange] = []
         """The byte ranges that were accepted above the recovery point.
 
@@ -270,6 +274,7 @@ class _Loader:
             self.decision,
             self.report,
             names_dirty,
+            self.unsynced_indexes,
         )
 
     def _load_producers(self, producers: ProducerState, *, is_volume_synced: bool) -> None:
@@ -585,7 +590,9 @@ class _Loader:
         for segment, next_segment in pairwise(self.segments[first_index:]):
             # The segment extends to the next one, so that a verification finds the records of a missing file.
             segment.next_offset = next_segment.base_offset
-            self.dirty.extend(ClosedFile(self.disk, file.path) for file in segment.seal())
+            log_file, *indexes = (ClosedFile(self.disk, file.path) for file in segment.seal())
+            self.dirty += [log_file, *indexes]
+            self.unsynced_indexes += indexes
         self.dirty.append(ClosedFile(self.disk, self.segments[-1].path))
 
     def _continues(self, before: Segment, segment: Segment, recovery_point: int) -> bool:
@@ -742,11 +749,16 @@ class _Loader:
     def _sync(self) -> None:
         """Sync the recovered data, unless it is already known to be durable."""
         report = self.report
-        if self.dirty and (report.truncated_bytes or report.end_offset > report.recovery_point):
+        # The next recovery trusts the indexes of the sealed segments, unless one of them ends at the recovery point.
+        needs_indexes = self.unsynced_indexes and self.segments[-1].base_offset < report.recovery_point
+        if self.dirty and (
+            needs_indexes or report.truncated_bytes or report.end_offset > report.recovery_point
+        ):
             for path, start, end in self.unproven:
                 _rewrite_range(self.disk, path, start, end)
             for file in self.dirty:
                 file.datasync()
+            self.unsynced_indexes = []
             self._sync_names()
 
     def _sync_names(self) -> None:

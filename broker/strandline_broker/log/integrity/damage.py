@@ -241,9 +241,8 @@ def _possible_batch_positions(file: ReadableFile, damaged: int, end: int) -> Ite
 def flipped_batch(file: ReadableFile, position: int, end: int, next_offset: int) -> BatchHeader | None:
     """Return the true header of a batch that differs from a valid one in exactly one bit, or None for other damage.
 
-    A crash during a write loses whole sectors, and never just one bit. A batch with one wrong bit was therefore written
-    completely and may have been acknowledged, so recovery must not truncate it. `next_offset` is the offset at which the
-    batch should begin.
+    A crash during a write loses whole sectors, so a batch with one wrong bit has all its records. It may have been
+    acknowledged, so recovery must not truncate it. `next_offset` is the offset at which the batch should begin.
 
     The result only classifies the damage, and the batch still needs a repair. A checksum of 32 bits is too weak to
     correct the records of a large batch reliably.
