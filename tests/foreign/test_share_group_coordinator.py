@@ -124,7 +124,6 @@ def step(coordinator, rng, subscriptions):
         coordinator.send(GROUP)
     elif coordinator.shard.is_share_group(GROUP):
         others = share.other_requests(coordinator)
-        del others["LeaveGroup"]  # Kafka's service turns its shard's error into one per member
         coordinator.send(rng.choice(list(others.values())))
     coordinator.compare()
 

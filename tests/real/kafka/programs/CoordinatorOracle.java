@@ -13,6 +13,7 @@ import java.util.concurrent.TimeUnit;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.Uuid;
 import org.apache.kafka.common.errors.ApiException;
+import org.apache.kafka.common.errors.UnknownMemberIdException;
 import org.apache.kafka.common.message.*;
 import org.apache.kafka.common.network.ClientInformation;
 import org.apache.kafka.common.network.ListenerName;
@@ -251,13 +252,27 @@ public class CoordinatorOracle {
         return result.getKey();
     }
 
+    /** The shard throws if it has no such group. Clients get that error once per member, from GroupCoordinatorService. */
+    static ApiMessage leave(RequestContext context, LeaveGroupRequestData request) {
+        try {
+            return commit(shard.classicGroupLeave(context, request));
+        } catch (UnknownMemberIdException error) {
+            LeaveGroupResponseData response = new LeaveGroupResponseData();
+            for (var member : request.members()) {
+                response.members().add(new LeaveGroupResponseData.MemberResponse().setErrorCode(Errors.forException(error).code())
+                    .setMemberId(member.memberId()).setGroupInstanceId(member.groupInstanceId()));
+            }
+            return response;
+        }
+    }
+
     static ApiMessage respond(RequestContext context, ApiMessage request) {
         if (request instanceof ShareGroupHeartbeatRequestData r) return shareHeartbeat(context, r);
         if (request instanceof ShareGroupDescribeRequestData r)
             return new ShareGroupDescribeResponseData().setGroups(shard.shareGroupDescribe(r.groupIds(), LATEST));
         if (request instanceof ConsumerGroupHeartbeatRequestData r) return commit(shard.consumerGroupHeartbeat(context, r));
         if (request instanceof HeartbeatRequestData r) return commit(shard.classicGroupHeartbeat(context, r));
-        if (request instanceof LeaveGroupRequestData r) return commit(shard.classicGroupLeave(context, r));
+        if (request instanceof LeaveGroupRequestData r) return leave(context, r);
         if (request instanceof OffsetCommitRequestData r) return commit(shard.commitOffset(context, r));
         if (request instanceof TxnOffsetCommitRequestData r) return commit(shard.commitTransactionalOffset(context, r));
         if (request instanceof OffsetDeleteRequestData r) return commit(shard.deleteOffsets(context, r));
