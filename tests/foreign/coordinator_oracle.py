@@ -65,8 +65,9 @@ class ComparedCoordinator(Coordinator):
         self._kafka_responses = {}
         self._sent = {}
         self._sent_version = -1
-        # The last epoch of the consumer group, if a classic member did not own exactly its target then.
-        self._moving_epoch = None
+        # The members that did not own exactly their target at the last downgrade, until a leader assigns the partitions.
+        # A static member is listed by its instance id, because its assignment survives a restart.
+        self._off_target = set()
         super().__init__(config, **topics)
         self.reload()
 
@@ -101,10 +102,7 @@ class ComparedCoordinator(Coordinator):
         self.log = whole
         if getattr(self.group, "must_rebalance_on_load", False):
             raise KnownDifferenceError("the rebalance of a downgrade survives a failover")
-        if (
-            getattr(self.group, "group_type", None) == "classic"
-            and self.group.generation == self._moving_epoch
-        ):
+        if getattr(self.group, "group_type", None) == "classic" and self._has_off_target_member(self.group):
             raise KnownDifferenceError("a downgrade stores what the members own instead of their targets")
         self.shard._rng = self._uuids
         self._sent.clear()
@@ -124,6 +122,21 @@ class ComparedCoordinator(Coordinator):
         super().run_until(now_ms)
         self._call(do="wait", now=now_ms)
 
+    def _track_downgrade(self, previous_group):
+        """Remember what a downgrade leaves different in Kafka. `previous_group` is the group before the last input."""
+        group = self.group
+        if getattr(group, "group_type", None) != "classic" or group.state_name in ("Stable", "Empty"):
+            self._off_target.clear()
+        elif getattr(previous_group, "group_type", None) == "consumer":
+            for member_id, member in group.members.items():
+                owned = embedded.decode_assignment(member.assignment, self.cluster)[0]
+                target = previous_group.targets.get(member_id, {})
+                if owned != {topic_id: target[topic_id] for topic_id in target.keys() & self.cluster.by_id}:
+                    self._off_target.add(member.group_instance_id or member_id)
+
+    def _has_off_target_member(self, classic):
+        return not self._off_target.isdisjoint([*classic.members, *classic.static_members])
+
     def fire(self, key):
         group = self.group
         may_strand = (
@@ -133,6 +146,7 @@ class ComparedCoordinator(Coordinator):
         )
         unresolved = group.patterns.keys() - group.resolved.keys() if may_strand else ()
         super().fire(key)
+        self._track_downgrade(group)
         if unresolved and not any(group.resolved[pattern].topics for pattern in unresolved):
             raise KnownDifferenceError("a new pattern without matches releases the member's partitions")
 
@@ -141,9 +155,11 @@ class ComparedCoordinator(Coordinator):
         self._uuids.advance()
         before = getattr(self.group, "group_type", None), getattr(self.group, "is_empty", True)
         classic = self.group if before == ("classic", False) else None
+        previous_group = self.group
         ticket = super().start(request)
         if classic is not None and self.shard.is_consumer_group(GROUP):
             self._check_upgrade_comparable(classic, request)
+        self._track_downgrade(previous_group)
         self.history.append(f"{ticket} at {self.now_ms}: {request} -> {self.answers.get(ticket)}")
         targets = getattr(self.group, "targets", {})
         given = {
@@ -163,7 +179,7 @@ class ComparedCoordinator(Coordinator):
         return ticket
 
     def _check_upgrade_comparable(self, classic, request):
-        if classic.generation == self._moving_epoch:
+        if self._has_off_target_member(classic):
             raise KnownDifferenceError("an upgrade right after a downgrade keeps the owners")
         replaced = classic.members.get(classic.static_members.get(request.instance_id))
         topics = frozenset()
@@ -194,9 +210,6 @@ class ComparedCoordinator(Coordinator):
 
     def compare(self):
         """Compare the responses since the last call, and what the APIs that describe groups return."""
-        if self.shard.is_consumer_group(GROUP):
-            classic_ids = [member_id for member_id, member in self.group.members.items() if member.classic]
-            self._moving_epoch = None if all(map(self.group.is_reconciled, classic_ids)) else self.group.epoch
         for ticket, request in list(self._sent.items()):
             superseded = self.answers.get(ticket, {}).get("error_code") is ErrorCode.REBALANCE_IN_PROGRESS
             if superseded and ticket not in self._kafka_responses and self.group.group_type == "classic":
