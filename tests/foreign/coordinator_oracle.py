@@ -12,13 +12,14 @@ from uuid import UUID
 from tests.harness.group.consumers import GROUP, Coordinator, TransactionalCommit
 
 from strandline_broker.group import requests
-from strandline_broker.group.consumer import embedded, patterns
+from strandline_broker.group.consumer import embedded, membership, patterns
 from strandline_protocol import cold
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode, KafkaError
 
 _PATTERN_KEY = "0010"
 _FAILED_DOWNGRADE = ("NullPointerException", "Assignment.partitions()", "fromConsumerGroup")
+_KAFKA_TIMER_NAMES = {membership.JOIN: "join", membership.SYNC: "sync"}
 _STALE = (ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.ILLEGAL_GENERATION)
 # Either coordinator may choose any classic member as the leader. Topic ids in commit responses are only echoed.
 _IGNORED_FIELDS = {"error_message", "leader", "skip_assignment", "authorized_operations", "throttle_time"}
@@ -68,6 +69,8 @@ class ComparedCoordinator(Coordinator):
         # The members that did not own exactly their target at the last downgrade, until a leader assigns the partitions.
         # A static member is listed by its instance id, because its assignment survives a restart.
         self._off_target = set()
+        # The (key in Kafka, deadline) of the timers that a downgrade has cancelled only in Strandline.
+        self._leftover_timers = set()
         super().__init__(config, **topics)
         self.reload()
 
@@ -106,6 +109,7 @@ class ComparedCoordinator(Coordinator):
             raise KnownDifferenceError("a downgrade stores what the members own instead of their targets")
         self.shard._rng = self._uuids
         self._sent.clear()
+        self._leftover_timers.clear()
         settings = {
             "group.initial.rebalance.delay.ms": 0,
             "group.consumer.max.size": self.config.consumer_max_size,
@@ -120,10 +124,12 @@ class ComparedCoordinator(Coordinator):
         if now_ms > self.now_ms + 1:
             self.history.append(f"wait until {now_ms}")
         super().run_until(now_ms)
-        self._call(do="wait", now=now_ms)
+        expired = self._call(do="wait", now=now_ms)["expired"]
+        if not self._leftover_timers.isdisjoint(map(tuple, expired)):
+            raise KnownDifferenceError("Kafka removes a member for a deadline from before a downgrade")
 
-    def _track_downgrade(self, previous_group):
-        """Remember what a downgrade leaves different in Kafka. `previous_group` is the group before the last input."""
+    def _track_downgrade(self, previous_group, previous_timers):
+        """Remember what a downgrade leaves different in Kafka. The arguments are from before the last input."""
         group = self.group
         if getattr(group, "group_type", None) != "classic" or group.state_name in ("Stable", "Empty"):
             self._off_target.clear()
@@ -133,6 +139,9 @@ class ComparedCoordinator(Coordinator):
                 target = previous_group.targets.get(member_id, {})
                 if owned != {topic_id: target[topic_id] for topic_id in target.keys() & self.cluster.by_id}:
                     self._off_target.add(member.group_instance_id or member_id)
+                for kind, name in _KAFKA_TIMER_NAMES.items():
+                    if deadline_ms := previous_timers.get((kind, GROUP, member_id)):
+                        self._leftover_timers.add((f"{name}-{GROUP}-{member_id}", deadline_ms))
 
     def _has_off_target_member(self, classic):
         return not self._off_target.isdisjoint([*classic.members, *classic.static_members])
@@ -145,8 +154,9 @@ class ComparedCoordinator(Coordinator):
             and patterns.may_strand_partitions(group)
         )
         unresolved = group.patterns.keys() - group.resolved.keys() if may_strand else ()
+        timers = self.timers.copy()
         super().fire(key)
-        self._track_downgrade(group)
+        self._track_downgrade(group, timers)
         if unresolved and not any(group.resolved[pattern].topics for pattern in unresolved):
             raise KnownDifferenceError("a new pattern without matches releases the member's partitions")
 
@@ -155,11 +165,11 @@ class ComparedCoordinator(Coordinator):
         self._uuids.advance()
         before = getattr(self.group, "group_type", None), getattr(self.group, "is_empty", True)
         classic = self.group if before == ("classic", False) else None
-        previous_group = self.group
+        previous_group, previous_timers = self.group, self.timers.copy()
         ticket = super().start(request)
         if classic is not None and self.shard.is_consumer_group(GROUP):
             self._check_upgrade_comparable(classic, request)
-        self._track_downgrade(previous_group)
+        self._track_downgrade(previous_group, previous_timers)
         self.history.append(f"{ticket} at {self.now_ms}: {request} -> {self.answers.get(ticket)}")
         targets = getattr(self.group, "targets", {})
         given = {

@@ -49,7 +49,7 @@ public class CoordinatorOracle {
     static JsonNode command;
     static long nowMs, offset;
     static Map<String, Object> responses;
-    static List<Object> records, assignments;
+    static List<Object> records, assignments, expired;
 
     record Timeout(long deadlineMs, CoordinatorTimer.TimeoutOperation<Void, CoordinatorRecord> operation) {}
 
@@ -198,13 +198,17 @@ public class CoordinatorOracle {
         if (shard != null) shard.onNewMetadataImage(image, new Delta(created, changed, deleted, old));
     }
 
+    /** Fires the timers that are due. Adds the key and deadline of each timer that writes records to `expired`. */
     static void runUntil(long endMs) {
         while (true) {
             var next = timeouts.entrySet().stream().min(Comparator.comparingLong(entry -> entry.getValue().deadlineMs));
             if (next.isEmpty() || next.get().getValue().deadlineMs > endMs) break;
-            Timeout timeout = timeouts.remove(next.get().getKey());
+            String key = next.get().getKey();
+            Timeout timeout = timeouts.remove(key);
             nowMs = timeout.deadlineMs;
-            commit(timeout.operation.generateRecords());
+            var result = timeout.operation.generateRecords();
+            if (!result.records().isEmpty()) expired.add(List.of(key, nowMs));
+            commit(result);
         }
         nowMs = endMs;
     }
@@ -299,6 +303,7 @@ public class CoordinatorOracle {
             responses = new HashMap<>();
             records = new ArrayList<>();
             assignments = new ArrayList<>();
+            expired = new ArrayList<>();
             String failure = "";
             try {
                 switch (command.get("do").asText()) {
@@ -311,7 +316,7 @@ public class CoordinatorOracle {
                 failure = error + " at " + error.getStackTrace()[0];
             }
             System.out.println(json.writeValueAsString(
-                Map.of("responses", responses, "records", records, "assignments", assignments, "failure", failure)));
+                Map.of("responses", responses, "records", records, "assignments", assignments, "expired", expired, "failure", failure)));
         }
     }
 }
