@@ -318,7 +318,27 @@ class ComparedCoordinator(Coordinator):
                 return True
         return False
 
+    def _has_missing_partition(self, assignment):
+        """Whether a member has a partition beyond the partition count of an existing topic.
+
+        A classic assignment names its topics, so an upgrade applies it to a topic that was recreated with fewer partitions.
+        """
+        for partitions in assignment.values():
+            for partition in partitions:
+                topic_id, _, index = partition.partition("-")
+                topic = self.cluster.by_id.get(bytes.fromhex(topic_id))
+                if topic is not None and int(index) >= topic.partition_count:
+                    return True
+        return False
+
+    def _has_member_without_topics(self):
+        members = self.group.members.values()
+        return not all(member.topic_names or self.group.matched_topics(member) for member in members)
+
     def _compare_assignment(self, computed, given):
+        if computed["failure"] and self._has_missing_partition(computed["before"]):
+            raise KnownDifferenceError("Kafka's assignor fails on a partition that no longer exists")
+        assert not computed["failure"], computed["failure"]
         ours = {
             member: {f"{topic}-{index}" for topic, found in given.get(member, {}).items() for index in found}
             for member in computed["before"]
@@ -326,6 +346,11 @@ class ComparedCoordinator(Coordinator):
         kafka = {member: set(computed["after"].get(member, ())) for member in ours}
         if self._has_unsubscribed_topic(kafka) and not self._has_unsubscribed_topic(ours):
             raise KnownDifferenceError("Kafka assigns a topic to a member that does not subscribe to it")
+        # A member that joins without topics changes no subscription, so Kafka still treats all subscriptions as equal.
+        # Its assignor then applies the subscription of an arbitrary member to the whole group.
+        only_ours_assigns = any(ours.values()) and not any(kafka.values())
+        if only_ours_assigns and computed["homogeneous"] and self._has_member_without_topics():
+            raise KnownDifferenceError("Kafka applies one member's empty subscription to all members")
         assert Counter(p for found in ours.values() for p in found) == Counter(
             p for found in kafka.values() for p in found
         )

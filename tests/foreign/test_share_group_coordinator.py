@@ -63,6 +63,7 @@ class ComparedShareGroup(ComparedCoordinator):
         self.assignments[member_id] = held[0]
 
     def _compare_sharing(self, computed, given):
+        assert not computed["failure"], computed["failure"]
         ours = {
             member: {f"{topic}-{index}" for topic, found in given.get(member, {}).items() for index in found}
             for member in computed["before"]

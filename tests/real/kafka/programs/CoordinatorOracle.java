@@ -128,8 +128,13 @@ public class CoordinatorOracle {
                     index -> partitions.computeIfAbsent(uuid(topic.getKey()), id -> new HashSet<>()).add(index.asInt())));
                 given.put(member, new MemberAssignmentImpl(partitions));
             }
-            real.assign(spec, topics).members().forEach((member, assignment) -> after.put(member, names(assignment)));
-            assignments.add(Map.of("assignor", name(), "before", before, "after", after,
+            String failure = "";
+            try {
+                real.assign(spec, topics).members().forEach((member, assignment) -> after.put(member, names(assignment)));
+            } catch (PartitionAssignorException | ArrayIndexOutOfBoundsException error) {
+                failure = error.toString();
+            }
+            assignments.add(Map.of("assignor", name(), "before", before, "after", after, "failure", failure,
                 "homogeneous", spec.subscriptionType() == SubscriptionType.HOMOGENEOUS));
             return new GroupAssignment(given);
         }
