@@ -166,6 +166,7 @@ class ComparedCoordinator(Coordinator):
         before = getattr(self.group, "group_type", None), getattr(self.group, "is_empty", True)
         classic = self.group if before == ("classic", False) else None
         previous_group, previous_timers = self.group, self.timers.copy()
+        previously_resolved = set(getattr(self.group, "resolved", ()))
         ticket = super().start(request)
         if classic is not None and self.shard.is_consumer_group(GROUP):
             self._check_upgrade_comparable(classic, request)
@@ -182,11 +183,23 @@ class ComparedCoordinator(Coordinator):
             raise KnownDifferenceError(
                 "a classic member's permissions never resolve the patterns of other members"
             )
+        if not resolves and self._resolves_equally_many_patterns(previously_resolved):
+            raise KnownDifferenceError("Kafka overlooks an unresolved pattern when another one is dropped")
         for computed in result["assignments"]:
             self._compare_assignment(computed, given)
         if not before[1] and before[0] != self.group.group_type:
             self.counts[f"conversions to {self.group.group_type}"] += 1
         return ticket
+
+    def _resolves_equally_many_patterns(self, previously_resolved):
+        """Whether the last request dropped a resolved pattern, and started to resolve as many patterns as were resolved.
+
+        Kafka compares only the two numbers, so it resolves the patterns one heartbeat later.
+        """
+        if (patterns.RESOLVE, GROUP) not in self.timers:
+            return False
+        subscribed = self.group.patterns.keys()
+        return subscribed != previously_resolved and len(subscribed) == len(previously_resolved)
 
     def _check_upgrade_comparable(self, classic, request):
         if self._has_off_target_member(classic):
