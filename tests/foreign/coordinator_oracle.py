@@ -3,6 +3,7 @@
 import base64
 import dataclasses
 import difflib
+import itertools
 import json
 import pprint
 import random
@@ -17,6 +18,7 @@ from strandline_protocol import cold
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode, KafkaError
 
+_EPOCH_KEY = "0003"
 _PATTERN_KEY = "0010"
 _FAILED_DOWNGRADE = ("NullPointerException", "Assignment.partitions()", "fromConsumerGroup")
 _KAFKA_TIMER_NAMES = {membership.JOIN: "join", membership.SYNC: "sync"}
@@ -71,6 +73,8 @@ class ComparedCoordinator(Coordinator):
         self._off_target = set()
         # The (key in Kafka, deadline) of the timers that a downgrade has cancelled only in Strandline.
         self._leftover_timers = set()
+        # The topics from which the consumer group's stored metadata hash was computed.
+        self._hashed_topics = set()
         super().__init__(config, **topics)
         self.reload()
 
@@ -167,6 +171,7 @@ class ComparedCoordinator(Coordinator):
         classic = self.group if before == ("classic", False) else None
         previous_group, previous_timers = self.group, self.timers.copy()
         previously_resolved = set(getattr(self.group, "resolved", ()))
+        previous_hash = getattr(self.group, "metadata_hash", None)
         ticket = super().start(request)
         if classic is not None and self.shard.is_consumer_group(GROUP):
             self._check_upgrade_comparable(classic, request)
@@ -178,13 +183,17 @@ class ComparedCoordinator(Coordinator):
         }
         self._sent[ticket] = request
         result = self._request(ticket, *_encode(request), targets=given)
-        resolves = any(key.startswith(_PATTERN_KEY) and value for key, value in result["records"])
+        resolves = any(map(_is_resolution, result["records"]))
         if resolves and isinstance(request, requests.JoinRequest):
             raise KnownDifferenceError(
                 "a classic member's permissions never resolve the patterns of other members"
             )
         if not resolves and self._resolves_equally_many_patterns(previously_resolved):
             raise KnownDifferenceError("Kafka overlooks an unresolved pattern when another one is dropped")
+        if self._has_noticed_dropped_topics(previous_hash) and not _increases_epoch(result["records"]):
+            raise KnownDifferenceError(
+                "a change of an unrelated topic releases an old pattern's topics sooner"
+            )
         for computed in result["assignments"]:
             self._compare_assignment(computed, given)
         if not before[1] and before[0] != self.group.group_type:
@@ -200,6 +209,19 @@ class ComparedCoordinator(Coordinator):
             return False
         subscribed = self.group.patterns.keys()
         return subscribed != previously_resolved and len(subscribed) == len(previously_resolved)
+
+    def _has_noticed_dropped_topics(self, previous_hash):
+        """Whether the last request changed the metadata hash only by dropping topics, while a pattern is unresolved.
+
+        A member that changes its pattern drops the old pattern's topics, but the epoch increases only at the next check of
+        the hash. Strandline checks after a change of any topic, and Kafka only after a change of a subscribed topic.
+        """
+        group = self.group
+        if not self.shard.is_consumer_group(GROUP) or not group.has_unresolved_pattern:
+            return False
+        are_topics_unchanged = self.cluster.hash_of(self._hashed_topics) == previous_hash
+        has_dropped_topics = group.subscribed_topics.keys() < self._hashed_topics
+        return are_topics_unchanged and has_dropped_topics and group.metadata_hash != previous_hash
 
     def _check_upgrade_comparable(self, classic, request):
         if self._has_off_target_member(classic):
@@ -233,6 +255,10 @@ class ComparedCoordinator(Coordinator):
 
     def compare(self):
         """Compare the responses since the last call, and what the APIs that describe groups return."""
+        if self.shard.is_consumer_group(GROUP):
+            topics = set(self.group.subscribed_topics)
+            if self.cluster.hash_of(topics) == self.group.metadata_hash:
+                self._hashed_topics = topics
         for ticket, request in list(self._sent.items()):
             superseded = self.answers.get(ticket, {}).get("error_code") is ErrorCode.REBALANCE_IN_PROGRESS
             if superseded and ticket not in self._kafka_responses and self.group.group_type == "classic":
@@ -384,6 +410,17 @@ class ComparedCoordinator(Coordinator):
                 self.counts[f"{kind}: squared loads, {name}"] += imbalance[index]
                 self.counts[f"{kind}: moves, {name}"] += moves[index]
         self.counts[f"{kind}: assignments"] += 1
+
+
+def _is_resolution(record):
+    key, value = record
+    return key.startswith(_PATTERN_KEY) and value is not None
+
+
+def _increases_epoch(records):
+    """Whether Kafka's records for a request increase the group epoch, apart from a resolution that follows the request."""
+    own_records = itertools.takewhile(lambda record: not _is_resolution(record), records)
+    return any(key.startswith(_EPOCH_KEY) for key, _ in own_records)
 
 
 def _difference(ours, kafka):
