@@ -1,7 +1,8 @@
 """JoinGroup (key 11), versions 0-9.
 
-Differences from Kafka: a consumer group that becomes a classic group always rebalances, even after a failover.
-The response is sent when the group's next generation is formed.
+Differences from Kafka: a consumer group that becomes a classic group always rebalances, even after a failover. Until
+that rebalance completes, a member's assignment is what the member owns, and not its target. The response is sent when the
+group's next generation is formed.
 
 Version notes: v1 rebalance timeout (KIP-62; v0 uses the session timeout), v4 MEMBER_ID_REQUIRED for members without an id
 (KIP-394), v5 static membership (KIP-345), v6 flexible, v7 protocol type in the response (KIP-559), v8 reason (KIP-800), v9
