@@ -20,7 +20,7 @@ from tests.real.waiting import HANG_TIMEOUT_S, wait_for
 pytestmark = pytest.mark.long_running
 
 # Other checks cover these: `make test-package` the installation, and `make e2e-kind` the kind cluster.
-NOT_RUN = re.compile(r"python3 -m venv |source |pip install |make |.* --server localhost:9092$")
+NOT_RUN = re.compile(r"python3\.14 -m venv |source |pip install |make |.* --server localhost:9092$")
 PORT = re.compile(r"(?<=127\.0\.0\.1:)\d+")
 
 
