@@ -16,7 +16,7 @@ from uuid import UUID
 from tests.simulation import messages
 from tests.simulation.combined.deletion import DELETABLE
 from tests.simulation.combined.feature import Action, Draft, Feature, World
-from tests.simulation.faults import CLOCK_OFF_MS
+from tests.simulation.faults import CLOCK_OFF_MS, USUAL_CAPACITY
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.schedule import BROKERS
 
@@ -141,8 +141,8 @@ class Clocks(Feature):
             return
         cluster = self.world.cluster
         now_ms = cluster.clock.now_ms()
-        # A full disk ends a grace period on purpose.
-        self._was_disk_full |= any(node.broker.storage.health.full for node in cluster.nodes if node.broker)
+        # A full or nearly full disk ends a grace period on purpose.
+        self._was_disk_full |= any(node.disk.capacity < USUAL_CAPACITY for node in cluster.nodes)
         if kind == PARTITION_SET and new["spec"]["topicName"] == DELETABLE:
             slice_ = PartitionSet.from_object(new)
             if not slice_.deleting:
