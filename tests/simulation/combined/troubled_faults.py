@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from tests.simulation.combined.feature import FIRST_STEP_S, Action, Draft, Feature, World
-from tests.simulation.combined.points import TAIL_INTERVAL
+from tests.simulation.combined.points import has_tails
 from tests.simulation.combined.restored_cluster import restore_and_read
 from tests.simulation.combined.troubled_clients import (
     BACKFILL,
@@ -50,7 +50,7 @@ class TroublesDuringFaults(Feature):
     def draw(rng: random.Random, draft: Draft) -> None:
         """Draw the troubles, except in schedules that restore a backup, which may lack their topics."""
         if (
-            TAIL_INTERVAL in draft.settings
+            has_tails(draft.settings)
             and not draft.rollbacks
             and rng.random() < (0.5 if draft.needs_tails else 0.15)
         ):
