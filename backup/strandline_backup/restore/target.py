@@ -297,7 +297,7 @@ async def _warning_for_newest(
     if obstacle:
         return ""  # The point could not be restored anyway, so the user gives up nothing.
     chain = listing.chain_of(point)
-    heads = up_to_last_whole(point, chain).heads
+    heads = up_to_last_whole(chain).heads
     if point.lagging and heads != chain.heads:
         return ""  # A partition that lags in the point may come back with records from after that cut.
     time = format_time(heads[-1].taken_at_ms if heads else point.taken_at_ms)

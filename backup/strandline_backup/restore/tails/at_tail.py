@@ -42,7 +42,6 @@ from strandline_backup.restore.tails.whole_cut import (
     check_step_back,
     find_overruns,
     passes_end,
-    up_to_last_whole,
     verdict_of,
 )
 from strandline_tiered.formats.keys import PointName, TopicKeys
@@ -192,11 +191,26 @@ class ChainRestore:
     async def _last_whole(self, usable: _Usable, offsets: Mapping[PartitionId, OffsetsSnapshot]) -> _Usable:
         """Return the last whole cut below one that is not whole, or else a cut that is not whole either."""
         while usable.chain.heads and not usable.verdict.is_whole:
-            if self._point.is_whole and usable.chain.heads[-1].is_whole:
+            *lower, last = usable.chain.heads
+            if await self._is_whole_without_overruns(last):
                 break  # A partition overruns this cut, and so every earlier one.
-            lower = usable.chain._replace(heads=usable.chain.heads[:-1])
-            usable = await self._newest_usable(up_to_last_whole(self._point, lower), offsets)
+            while lower and not await self._is_whole_without_overruns(lower[-1]):
+                lower.pop()
+            usable = await self._newest_usable(usable.chain._replace(heads=tuple(lower)), offsets)
         return usable
+
+    async def _is_whole_without_overruns(self, head: TailHead) -> bool:
+        """Return whether the verdicts that brokers stored with the point and with a tail leave that tail's cut whole."""
+        if not head.is_whole:
+            return False
+        if self._point.is_whole:
+            return True
+        # The point's splits do not count if the tail shows their topics as deleted, or if the restore leaves them out.
+        try:
+            tail = await self._extender.load_tail(head.name)
+        except UNREADABLE:
+            return False
+        return verdict_of(self._point, tail, self._extender.topics, overruns=()).is_whole
 
     def _key_of(self, tail: PointName) -> str:
         return tail.tail_key(self._source.cluster_id)

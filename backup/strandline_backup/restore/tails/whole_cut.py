@@ -118,10 +118,10 @@ def verdict_of(
     return Verdict(taken_at_ms, are_all_left_out, tuple(names), deleted_splits)
 
 
-def up_to_last_whole(point: Point, chain: Chain) -> Chain:
-    """Return a point's chain without the tails after its last whole cut."""
+def up_to_last_whole(chain: Chain) -> Chain:
+    """Return the chain of a whole point without the tails after its last whole cut."""
     heads = list(chain.heads)
-    while heads and not (point.is_whole and heads[-1].is_whole):
+    while heads and not heads[-1].is_whole:
         heads.pop()
     return chain._replace(heads=tuple(heads))
 

@@ -394,6 +394,67 @@ async def test_a_deleted_topic_that_splits_is_restored_on_request_with_a_warning
     assert "credits-0" in warning_with("may be split after an undelete", status)
 
 
+async def undeleted_after_a_point_that_splits(tail_count):
+    """Return a ledger whose only whole cut shows `credits` as deleted, and the time of that cut. Tails follow it."""
+    ledger = await Ledger.start()
+    await ledger.split(1)
+    await ledger.point()
+    topic = ledger.topics.pop(CREDITS.topic_id)
+    ledger.orders.append()
+    tail = await ledger.tail()
+    # A broker does not count the partitions of a deleted topic.
+    whole = replace(tail, head=tail.head._replace(is_whole=True))
+    await ledger.store.put(tail.head.name.tail_key(OLD), (encode_tail(whole),))
+    whole_time = ledger.time
+    ledger.topics[CREDITS.topic_id] = topic
+    await undelete_credits(ledger)
+    for _ in range(tail_count):
+        ledger.orders.append()
+        await ledger.tail()
+    return ledger, whole_time
+
+
+@on_loop
+async def test_a_cut_before_an_undelete_is_restored_although_its_point_is_not_whole():
+    ledger, whole_time = await undeleted_after_a_point_that_splits(2)
+    copy = await copied(ledger.store, into=MemoryStore())
+    assert len((await copy_of(copy, ledger.orders)).offsets) == 4
+    assert [topic.keys.topic for topic in copy.plan.topics.deleted] == ["credits"]
+    status = report_of(copy).status_fields()
+    assert status["point"]["time"] == whole_time
+    assert "credits-0" in warning_with("may be split after an undelete", status)
+    assert warning_with("is newer", status).startswith(f"the tail of {ledger.time} is newer")
+
+
+@on_loop
+async def test_a_transaction_after_an_undelete_is_not_visible_at_the_cut_before_it():
+    ledger, _ = await undeleted_after_a_point_that_splits(0)
+    ledger.lagging.clear()
+    ledger.transfer()
+    await ledger.tail()
+    await ledger.upload(ledger.credits)
+    copy = await copied(ledger.store, into=MemoryStore())
+    assert [topic.keys.topic for topic in copy.plan.topics.topics] == ["orders"]
+    assert len((await copy_of(copy, ledger.orders)).offsets) == 4
+
+
+@on_loop
+async def test_the_stall_offers_an_older_cut_before_an_undelete():
+    ledger, whole_time = await undeleted_after_a_point_that_splits(7)
+    assert (await ledger.stall()).whole_point_time == whole_time
+
+
+@on_loop
+async def test_the_search_for_a_whole_cut_passes_tails_that_only_the_point_splits():
+    ledger, whole_time = await undeleted_after_a_point_that_splits(0)
+    ledger.lagging.clear()
+    ledger.splits.clear()
+    for _ in range(2):
+        assert (await ledger.tail()).head.is_whole
+    copy = await copied(ledger.store, into=MemoryStore())
+    assert report_of(copy).status_fields()["point"]["time"] == whole_time
+
+
 def _in_verdict(original, replacement):
     return at_tail, "verdict_of", original, replacement
 
@@ -426,6 +487,14 @@ MUTANTS = {
     "revives a deleted topic that splits": (
         (target, "with_unrecorded_deletions", "topic.keys.topic_id in splitting_ids or ", ""),
         test_an_undelete_after_the_cut_does_not_revive_a_topic_that_splits,
+    ),
+    "steps back to no tail of a point that is not whole": (
+        (at_tail.ChainRestore, "_is_whole_without_overruns", "overruns=()).is_whole", "overruns=()) is None"),
+        test_a_cut_before_an_undelete_is_restored_although_its_point_is_not_whole,
+    ),
+    "takes a split of the point for an overrun": (
+        (at_tail.ChainRestore, "_is_whole_without_overruns", "if self._point.is_whole:", "if True:"),
+        test_the_search_for_a_whole_cut_passes_tails_that_only_the_point_splits,
     ),
     "ignores a transaction after the cut": (
         (at_tail, "find_overruns", "partition in last.splits", "False"),
