@@ -36,7 +36,7 @@ from strandline_tiered.reading.inspection import newest_manifest, read_manifest
 from strandline_tiered.stores.history import AsOfStore
 from strandline_tiered.stores.object_store import ObjectStore
 from strandline_tiered.tails.chain import Chain, load_chain, load_tail
-from strandline_tiered.tails.tail import StoredTail, on_point
+from strandline_tiered.tails.tail import StoredTail, TailHead, on_point
 
 if TYPE_CHECKING:
     from tests.harness.mutation.patching import Patch
@@ -408,12 +408,10 @@ async def _whole_chain(bucket: ObjectStore, cluster_id: UUID, point: Point, chai
     """Return the chain up to the cut to which a restore must return, or None if the restore must stall."""
     newest_ms = (chain.heads[-1] if chain.heads else point).taken_at_ms
     heads = list(chain.heads)
-    while heads and not heads[-1].is_whole:
+    while heads and not await _is_whole_tail(bucket, cluster_id, point, heads[-1]):
         heads.pop()
     is_recent = newest_ms - (heads[-1] if heads else point).taken_at_ms <= MAX_STEP_BACK_MS
-    # A topic that was deleted after the point is not restored, so its lag splits nothing.
-    topics = (await load_tail(bucket, cluster_id, heads[-1].name) if heads else point).topics
-    is_whole = not any(topic_id in topics for topic_id, _ in point.splits)
+    is_whole = bool(heads) or point.is_whole
     if is_whole and point.lagging and len(heads) < len(chain.heads):
         cut = await load_tail(bucket, cluster_id, heads[-1].name) if heads else point
         last = await load_tail(bucket, cluster_id, chain.heads[-1].name)
@@ -421,11 +419,19 @@ async def _whole_chain(bucket: ObjectStore, cluster_id: UUID, point: Point, chai
     return chain._replace(heads=tuple(heads)) if is_whole and is_recent else None
 
 
+async def _is_whole_tail(bucket: ObjectStore, cluster_id: UUID, point: Point, head: TailHead) -> bool:
+    """Return whether neither a tail nor its point splits a transaction in a topic that is live in the tail."""
+    if not head.is_whole:
+        return False
+    topics = (await load_tail(bucket, cluster_id, head.name)).topics
+    return not any(topic_id in topics for topic_id, _ in point.splits)
+
+
 def _is_overrun(point: Point, cut: StoredTail | Point, last: StoredTail) -> bool:
     """Return whether tails may add a transaction from after `cut` to a partition that lags in the point."""
     for key in point.lagging:
-        if key[0] not in last.topics:
-            continue
+        if key[0] not in cut.topics or key[0] not in last.topics:
+            continue  # The topic comes back deleted.
         end, last_end = (cut.ends or {}).get(key), last.ends.get(key)
         if key in last.splits and (end is None or (last_end is not None and last_end.offset > end.offset)):
             return True
