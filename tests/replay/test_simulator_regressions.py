@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
+import pytest
 from tests.simulation.combined.addresses import Addresses
 from tests.simulation.combined.bucket_damage import BucketDamage
 from tests.simulation.combined.clocks import Clocks
@@ -25,6 +26,8 @@ from tests.simulation.combined.volumes import Volumes
 from tests.simulation.mutant import step
 from tests.simulation.schedule import Schedule, Step, draw, topics
 from tests.simulation.simulation import run_schedule
+
+from strandline_operator.controller.runtime.health_poller import HealthPoller
 
 
 def check(*steps: Step, **details: Any) -> None:
@@ -163,3 +166,29 @@ def test_a_new_controller_does_not_replace_a_lost_internal_topic_that_no_status_
     assert steps[-1].kind == "lose-partition-sets"
     verdict = run_schedule(dataclasses.replace(schedule, steps=steps, duration_s=5.0))
     assert verdict.ok, verdict.violations
+
+
+def test_a_removal_of_replicas_ends_although_the_operator_polled_a_starting_broker() -> None:
+    """The simulator read the report of a broker that had no replicas yet. The error ended the poller unnoticed."""
+    schedule = fixed_schedule(
+        step(1.0, "long-outage", how="brokers-down"),  # only such a schedule has the poller
+        step(2.0, "hang-disk", node=1, lasts=6.0),
+        step(2.5, "kill", node=1, down=0.1),
+        step(2.7, "controller", how="restart", lasts=0.1),  # the new controller takes the broker for live
+        step(3.5, "move", topic=QUIET_TOPIC.name, brokers=[0, 1], count=2),
+        topics=(QUIET_TOPIC,),
+    )
+    verdict = run_schedule(schedule)
+    assert verdict.ok, verdict.violations
+
+
+def test_an_error_in_a_poller_fails_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The controller continued without its poller, and the checks saw at most a later consequence."""
+
+    async def fail(poller: HealthPoller) -> None:
+        raise RuntimeError("injected")
+
+    monkeypatch.setattr(HealthPoller, "poll", fail)
+    schedule = fixed_schedule(step(1.0, "long-outage", how="brokers-down"), topics=(QUIET_TOPIC,))
+    verdict = run_schedule(schedule)
+    assert [violation.rule for violation in verdict.violations] == ["unhandled error"]

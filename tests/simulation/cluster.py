@@ -118,7 +118,10 @@ class ControllerHost:
         if users is not None:
             process.spawn(users.run(), "users")
         self._reported_fallbacks = 0
-        await self.controller.run()
+        try:
+            await self.controller.run()
+        except Exception as error:  # noqa: BLE001  # the process keeps this task, so the loop would never report it
+            cluster.journal.violation("unhandled error", f"{process.name}: {error!r}")
 
     async def _probe(self, lease: BrokerLease) -> bool:
         """Stand in for a request to a broker's HTTP port. Without a response, it hangs until the controller's timeout."""

@@ -125,6 +125,8 @@ class Status(Feature):
         if node.broker is None or node.process is None or node.process.paused:
             await asyncio.sleep(TIMEOUT_S)
             raise TimeoutError
+        if not node.ready and not node.stopping:
+            raise ConnectionRefusedError("a broker opens its HTTP port at the end of its start")
         return problems_of(node.broker, path)
 
     def start(self) -> None:
