@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from tests.harness.operator.kubernetes.fake_api import FakeApi
 from tests.simulation.node import PORT, Node
-from tests.virtual.loop import Process, VirtualLoop
+from tests.virtual.loop import Process, VirtualLoop, current_process
 from tests.virtual.network import SimNetwork
 from tests.virtual.peers import REQUEST_TIMEOUT_S
 from tests.virtual.seams import SimClock
@@ -121,7 +121,8 @@ class ControllerHost:
         try:
             await self.controller.run()
         except Exception as error:  # noqa: BLE001  # the process keeps this task, so the loop would never report it
-            cluster.journal.violation("unhandled error", f"{process.name}: {error!r}")
+            if current_process() is process:  # Otherwise the garbage collector is closing it after the run.
+                cluster.journal.violation("unhandled error", f"{process.name}: {error!r}")
 
     async def _probe(self, lease: BrokerLease) -> bool:
         """Stand in for a request to a broker's HTTP port. Without a response, it hangs until the controller's timeout."""
