@@ -412,10 +412,10 @@ async def _whole_chain(bucket: ObjectStore, cluster_id: UUID, point: Point, chai
         heads.pop()
     is_recent = newest_ms - (heads[-1] if heads else point).taken_at_ms <= MAX_STEP_BACK_MS
     is_whole = bool(heads) or point.is_whole
-    if is_whole and point.lagging and len(heads) < len(chain.heads):
+    if is_whole and len(heads) < len(chain.heads):
         cut = await load_tail(bucket, cluster_id, heads[-1].name) if heads else point
         last = await load_tail(bucket, cluster_id, chain.heads[-1].name)
-        is_whole = not _is_overrun(point, cut, last)
+        is_whole = not _is_overrun(point, cut, last) and not _undoes_undelete(point, cut, last)
     return chain._replace(heads=tuple(heads)) if is_whole and is_recent else None
 
 
@@ -427,11 +427,17 @@ async def _is_whole_tail(bucket: ObjectStore, cluster_id: UUID, point: Point, he
     return not any(topic_id in topics for topic_id, _ in point.splits)
 
 
+def _undoes_undelete(point: Point, cut: StoredTail | Point, last: StoredTail) -> bool:
+    """Return whether a topic that is live in the last tail would come back deleted at `cut`."""
+    splits = {*point.splits, *cut.splits, *(key for key in point.lagging if key in last.splits)}
+    return any(topic_id in last.topics and topic_id not in cut.topics for topic_id, _ in splits)
+
+
 def _is_overrun(point: Point, cut: StoredTail | Point, last: StoredTail) -> bool:
     """Return whether tails may add a transaction from after `cut` to a partition that lags in the point."""
     for key in point.lagging:
         if key[0] not in cut.topics or key[0] not in last.topics:
-            continue  # The topic comes back deleted.
+            continue  # The topic is deleted in one of the cuts.
         end, last_end = (cut.ends or {}).get(key), last.ends.get(key)
         if key in last.splits and (end is None or (last_end is not None and last_end.offset > end.offset)):
             return True

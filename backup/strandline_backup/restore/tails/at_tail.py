@@ -42,6 +42,7 @@ from strandline_backup.restore.tails.whole_cut import (
     check_step_back,
     find_overruns,
     passes_end,
+    undeleted_since,
     verdict_of,
 )
 from strandline_tiered.formats.keys import PointName, TopicKeys
@@ -105,9 +106,10 @@ class ChainRestore:
         usable = await self._newest_usable(await self._download(chain), offsets)
         passed_over = None
         if not usable.verdict.is_whole and not self._source.point_time:
-            passed_over = usable.verdict
+            passed_over, newest_cut = usable.verdict, usable.tail or self._point
             usable = await self._last_whole(usable, offsets)
-            check_step_back(passed_over, usable.verdict)
+            undeleted = undeleted_since(usable.verdict, newest_cut, self._extender.topics)
+            check_step_back(passed_over, usable.verdict, undeleted)
         if usable.tail is None:
             point, state = self._point, await self._with_pieces(at_point)
         else:

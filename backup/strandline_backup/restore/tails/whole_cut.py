@@ -9,6 +9,7 @@ records. Brokers store with each cut which partitions may split transactions. A 
 | is whole | returns to it |
 | is not whole, but a whole cut is at most a minute older | returns to the whole cut |
 | is not whole, and no whole cut is that recent | stalls, until the user selects a cut by its time |
+| is not whole, and the whole cut would undo an undelete | stalls too, because that topic would be purged |
 
 The table applies after unusable tails are dropped, so damage never leads to a split transaction. In addition:
 
@@ -28,7 +29,7 @@ See docs/design/backup.md#lagging-partitions.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container
+from collections.abc import Collection, Container, Sequence
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -126,13 +127,19 @@ def up_to_last_whole(chain: Chain) -> Chain:
     return chain._replace(heads=tuple(heads))
 
 
-def check_step_back(newest: Verdict, earlier: Verdict) -> None:
+def undeleted_since(earlier: Verdict, newest: StoredTail | Point, restored: Container[UUID]) -> list[str]:
+    """Return the names of the topics that are live in the newest cut, but would come back deleted at an earlier one."""
+    topic_ids = {topic_id for topic_id, _ in earlier.deleted_splits if topic_id in restored}
+    return sorted(newest.topics[topic_id].name for topic_id in topic_ids if topic_id in newest.topics)
+
+
+def check_step_back(newest: Verdict, earlier: Verdict, undeleted: Sequence[str]) -> None:
     """Raise StalledError unless a restore may return to `earlier` by itself, instead of a newest cut that is not whole.
 
-    `earlier` is the last whole cut, or any cut if there is none.
+    `earlier` is the last whole cut, or any cut if there is none. `undeleted` is the result of `undeleted_since`.
     """
     loss_ms = newest.taken_at_ms - earlier.taken_at_ms
-    if earlier.is_whole and loss_ms <= MAX_STEP_BACK_MS:
+    if earlier.is_whole and loss_ms <= MAX_STEP_BACK_MS and not undeleted:
         return
     problem = (
         f"the newest backup has no consistent end for {newest.culprits}. "
@@ -141,6 +148,8 @@ def check_step_back(newest: Verdict, earlier: Verdict) -> None:
     whole_time = format_time(earlier.taken_at_ms) if earlier.is_whole else ""
     if whole_time:
         loss = f"{short_age(loss_ms)} more of every topic"
+        if undeleted:
+            loss += f", and the undelete of {first_names(undeleted)}"
         problem += f". The time {whole_time} keeps all transactions whole, but loses {loss}"
     advice = "Set spec.bootstrap.pointTime to the time that you choose"
     raise StalledError(TRANSACTIONS_SPLIT, problem, advice, whole_point_time=whole_time)

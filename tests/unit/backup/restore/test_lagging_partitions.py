@@ -415,25 +415,39 @@ async def undeleted_after_a_point_that_splits(tail_count):
 
 
 @on_loop
-async def test_a_cut_before_an_undelete_is_restored_although_its_point_is_not_whole():
+async def test_a_restore_stalls_instead_of_undoing_an_undelete_and_offers_both_cuts():
     ledger, whole_time = await undeleted_after_a_point_that_splits(2)
-    copy = await copied(ledger.store, into=MemoryStore())
+    stall = await ledger.stall()
+    assert stall.whole_point_time == whole_time
+    assert "loses 20s more of every topic, and the undelete of credits" in str(stall)
+    assert (await ledger.restored(point_time=ledger.time))[0] == [6, 2]
+    copy = await copied(ledger.store, into=MemoryStore(), point_time=whole_time)
     assert len((await copy_of(copy, ledger.orders)).offsets) == 4
     assert [topic.keys.topic for topic in copy.plan.topics.deleted] == ["credits"]
     status = report_of(copy).status_fields()
     assert status["point"]["time"] == whole_time
     assert "credits-0" in warning_with("may be split after an undelete", status)
-    assert warning_with("is newer", status).startswith(f"the tail of {ledger.time} is newer")
+
+
+@on_loop
+async def test_a_restore_steps_back_by_itself_if_the_topic_that_splits_is_deleted_in_both_cuts():
+    ledger, whole_time = await undeleted_after_a_point_that_splits(0)
+    del ledger.topics[CREDITS.topic_id]
+    ledger.lag(ledger.orders)
+    ledger.splits.add(ledger.orders.id)
+    await ledger.tail()
+    copy = await copied(ledger.store, into=MemoryStore())
+    assert report_of(copy).status_fields()["point"]["time"] == whole_time
 
 
 @on_loop
 async def test_a_transaction_after_an_undelete_is_not_visible_at_the_cut_before_it():
-    ledger, _ = await undeleted_after_a_point_that_splits(0)
+    ledger, whole_time = await undeleted_after_a_point_that_splits(0)
     ledger.lagging.clear()
     ledger.transfer()
     await ledger.tail()
     await ledger.upload(ledger.credits)
-    copy = await copied(ledger.store, into=MemoryStore())
+    copy = await copied(ledger.store, into=MemoryStore(), point_time=whole_time)
     assert [topic.keys.topic for topic in copy.plan.topics.topics] == ["orders"]
     assert len((await copy_of(copy, ledger.orders)).offsets) == 4
 
@@ -451,8 +465,7 @@ async def test_the_search_for_a_whole_cut_passes_tails_that_only_the_point_split
     ledger.splits.clear()
     for _ in range(2):
         assert (await ledger.tail()).head.is_whole
-    copy = await copied(ledger.store, into=MemoryStore())
-    assert report_of(copy).status_fields()["point"]["time"] == whole_time
+    assert (await ledger.stall()).whole_point_time == whole_time
 
 
 def _in_verdict(original, replacement):
@@ -490,7 +503,11 @@ MUTANTS = {
     ),
     "steps back to no tail of a point that is not whole": (
         (at_tail.ChainRestore, "_is_whole_without_overruns", "overruns=()).is_whole", "overruns=()) is None"),
-        test_a_cut_before_an_undelete_is_restored_although_its_point_is_not_whole,
+        test_a_restore_stalls_instead_of_undoing_an_undelete_and_offers_both_cuts,
+    ),
+    "undoes an undelete by itself": (
+        (at_tail, "check_step_back", " and not undeleted", ""),
+        test_a_restore_stalls_instead_of_undoing_an_undelete_and_offers_both_cuts,
     ),
     "takes a split of the point for an overrun": (
         (at_tail.ChainRestore, "_is_whole_without_overruns", "if self._point.is_whole:", "if True:"),
