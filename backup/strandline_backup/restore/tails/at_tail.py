@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from strandline_backup.restore.basis import AtPoint
-from strandline_backup.restore.plan import SNAPSHOT_TOPICS, FoundPartition, FoundTopic, Gap
+from strandline_backup.restore.plan import INTERNAL_TOPICS, SNAPSHOT_TOPICS, FoundPartition, FoundTopic, Gap
 from strandline_backup.restore.point_restore import (
     READS_AT_ONCE,
     Rewound,
@@ -85,6 +85,11 @@ class ChainRestore:
         self._latest = {
             id_of(partition.keys): partition for topic in newest for partition in topic.partitions
         }
+        self._leaves_out_topics = any(
+            topic.keys.topic_id not in extender.topics
+            for topic in newest
+            if topic.keys.topic not in INTERNAL_TOPICS and not topic.is_purged
+        )
         self._uncut: dict[PartitionId, FoundPartition] = {}
         """The partitions with the manifests that the point names."""
         self._last_unjoined: PartitionId | None = None
@@ -203,11 +208,11 @@ class ChainRestore:
 
     async def _is_whole_without_overruns(self, head: TailHead) -> bool:
         """Return whether the verdicts that brokers stored with the point and with a tail leave that tail's cut whole."""
-        if not head.is_whole:
+        if not head.is_whole and not self._leaves_out_topics:
             return False
-        if self._point.is_whole:
+        if head.is_whole and self._point.is_whole:
             return True
-        # The point's splits do not count if the tail shows their topics as deleted, or if the restore leaves them out.
+        # Splits do not count if the tail shows their topics as deleted, or if the restore leaves them out.
         try:
             tail = await self._extender.load_tail(head.name)
         except UNREADABLE:

@@ -188,6 +188,19 @@ async def test_a_topic_that_is_left_out_does_not_hold_the_others_back():
 
 
 @on_loop
+async def test_the_search_for_a_whole_cut_ignores_a_topic_that_is_left_out():
+    ledger = await Ledger.start()
+    await ledger.split(7)
+    whole_time = ledger.time
+    ledger.lag(ledger.orders)
+    ledger.splits.add(ledger.orders.id)
+    await ledger.tail()
+    copy = await copied(ledger.store, choice=Choice(left_out=frozenset({"credits"})))
+    assert report_of(copy).status_fields()["point"]["time"] == whole_time
+    assert len((await copy_of(copy, ledger.orders)).offsets) == 3
+
+
+@on_loop
 async def test_a_selected_second_means_its_whole_tail():
     ledger = await Ledger.start()
     whole_time = ledger.time
@@ -493,6 +506,10 @@ MUTANTS = {
         _in_verdict(" and topic_id in restored", ""),
         test_a_topic_that_is_left_out_does_not_hold_the_others_back,
     ),
+    "counts topics that are left out when it steps back": (
+        (at_tail.ChainRestore, "_is_whole_without_overruns", " and not self._leaves_out_topics", ""),
+        test_the_search_for_a_whole_cut_ignores_a_topic_that_is_left_out,
+    ),
     "counts topics that were deleted": (
         _in_verdict("topics = tail.topics", "topics = point.topics"),
         test_a_topic_that_was_deleted_after_the_point_does_not_split,
@@ -510,7 +527,7 @@ MUTANTS = {
         test_a_restore_stalls_instead_of_undoing_an_undelete_and_offers_both_cuts,
     ),
     "takes a split of the point for an overrun": (
-        (at_tail.ChainRestore, "_is_whole_without_overruns", "if self._point.is_whole:", "if True:"),
+        (at_tail.ChainRestore, "_is_whole_without_overruns", " and self._point.is_whole:", ":"),
         test_the_search_for_a_whole_cut_passes_tails_that_only_the_point_splits,
     ),
     "ignores a transaction after the cut": (
