@@ -74,6 +74,32 @@ async def test_an_undelete_after_the_last_tail_still_counts(tmp_path):
         assert (await cluster.restore()).values("lonely") == [b"old"]
 
 
+@pytest.mark.parametrize("has_new_point", [False, True])
+async def test_a_step_back_across_an_undelete_omits_later_uploads(tmp_path, has_new_point):
+    async with tail_source(tmp_path, lease_renew_ms="1000") as cluster:
+        await create(cluster.three, "lonely", partitions=3, replicas=1)
+        await cluster.create("shared")
+        producer = await cluster.producer()
+        await transfer(producer, b"whole")
+        await cluster.start_chain()
+        await delete(cluster.three, "lonely")
+        await asyncio.sleep(2)
+        await (take_point_for_flush(cluster) if has_new_point else cluster.take_tail())
+        await begin_undelete(cluster)
+        await patch_spec(cluster.store, TOPIC, "lonely", "config", {"segment.ms": "1000"})
+        await cluster.partition("lonely")
+        await asyncio.sleep(1)
+        await transfer(producer, b"split")
+        await asyncio.sleep(2)
+        await cluster.write("lonely", b"seals the segment")
+        await asyncio.sleep(3)
+        await crash_lonely_broker(cluster)
+        await cluster.take_tail()
+        restored = await cluster.restore()
+        assert restored.values("lonely") == restored.values("shared") == [b"whole"]
+        assert restored.status["warnings"][0].startswith("3 uploaded records from after the point")
+
+
 @pytest.mark.parametrize("partitions", [1, 3])
 async def test_a_change_of_the_config_comes_back(tmp_path, partitions):
     async with tail_source(tmp_path, lease_renew_ms="1000") as cluster:
