@@ -29,7 +29,7 @@ EXPERIMENT = Experiment(
     name="disaster",
     title="The loss in a disaster",
     method=(
-        f"Three brokers take a tail every {_SETUP.tail_interval_s} s, as in production.yaml. The bucket is a directory. "
+        f"Three brokers take a tail every {_SETUP.tail_interval_s} s, which is the default. The bucket is a directory. "
         f"Clients write to {_SETUP.partitions} partitions, commit offsets and run transactions. At a random time after the "
         "first tail, all processes are killed, and the volumes and the metadata are deleted. The cluster is restored with "
         f"`recoveryTarget: Point`, and is then lost again, {_ROUNDS} times in all. The loss is the time from the oldest "

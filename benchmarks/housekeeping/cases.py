@@ -130,7 +130,7 @@ class Tails(Points):
         self._windows = TailWindows(TAIL_INTERVAL_S)
 
     def broker_config(self) -> dict[str, str]:
-        """Add the interval of production.yaml."""
+        """Add the default interval between tails."""
         return {**super().broker_config(), _TAIL_INTERVAL: str(1000 * TAIL_INTERVAL_S)}
 
     def prepare(self, production: Production) -> None:

@@ -90,6 +90,7 @@ class ChainRestore:
             for topic in newest
             if topic.keys.topic not in INTERNAL_TOPICS and not topic.is_purged
         )
+        """If so, a tail that brokers stored as not whole can be whole for this restore, and must be read."""
         self._uncut: dict[PartitionId, FoundPartition] = {}
         """The partitions with the manifests that the point names."""
         self._last_unjoined: PartitionId | None = None

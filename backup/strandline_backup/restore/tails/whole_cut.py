@@ -9,7 +9,7 @@ records. Brokers store with each cut which partitions may split transactions. A 
 | is whole | returns to it |
 | is not whole, but a whole cut is at most a minute older | returns to the whole cut |
 | is not whole, and no whole cut is that recent | stalls, until the user selects a cut by its time |
-| is not whole, and the whole cut would undo an undelete | stalls too, because that topic would be purged |
+| is not whole, and the whole cut would undo the undelete of a topic with a split | stalls, or that topic would be purged |
 
 The table applies after unusable tails are dropped, so damage never leads to a split transaction. In addition:
 
