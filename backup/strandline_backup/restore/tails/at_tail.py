@@ -113,6 +113,11 @@ class ChainRestore:
         passed_over = None
         if not usable.verdict.is_whole and not self._source.point_time:
             passed_over, newest_cut = usable.verdict, usable.tail or self._point
+            # Only the cuts show a topic that was purged since, or that has no object in the bucket yet.
+            self._leaves_out_topics |= any(
+                topic_id not in self._extender.topics and topic.name not in INTERNAL_TOPICS
+                for topic_id, topic in {**self._point.topics, **newest_cut.topics}.items()
+            )
             usable = await self._last_whole(usable, offsets)
             undeleted = undeleted_since(usable.verdict, newest_cut, self._extender.topics)
             check_step_back(passed_over, usable.verdict, undeleted)

@@ -201,6 +201,24 @@ async def test_the_search_for_a_whole_cut_ignores_a_topic_that_is_left_out():
 
 
 @on_loop
+async def test_the_search_for_a_whole_cut_ignores_a_topic_that_has_no_object_in_the_bucket():
+    ledger = await Ledger.start()
+    (unlisted,) = await ledger.create(TopicKeys(OLD, "unlisted", UUID(int=9)), has_manifest=False)
+    await ledger.tail()
+    ledger.lag(unlisted)
+    ledger.splits.add(unlisted.id)
+    for _ in range(3):
+        ledger.transfer()
+        await ledger.tail()
+    whole_time = ledger.time
+    ledger.lag(ledger.orders)
+    ledger.splits.add(ledger.orders.id)
+    await ledger.tail()
+    copy = await copied(ledger.store)
+    assert report_of(copy).status_fields()["point"]["time"] == whole_time
+
+
+@on_loop
 async def test_a_selected_second_means_its_whole_tail():
     ledger = await Ledger.start()
     whole_time = ledger.time
