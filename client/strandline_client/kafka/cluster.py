@@ -324,7 +324,9 @@ class Cluster:
             cursor = schema.Cursor(await connection.peer.request(api, version, request_body), 0)
             cursor.budget = _MAX_ELEMENTS
             response = schema.read_message(schema.struct_of(api, version, is_request=False), cursor)
-        await self._obey_throttle(getattr(response, "throttle_time", datetime.timedelta()).total_seconds())
+            throttle_s = getattr(response, "throttle_time", datetime.timedelta()).total_seconds()
+            self.connections.note_throttle(connection, throttle_s)
+        await self._obey_throttle(throttle_s)
         return response
 
     async def append(
@@ -341,9 +343,11 @@ class Cluster:
                 append_mirrored.encode_request_body(request),
             )
             response = append_mirrored.decode_response_body(body)
+            throttle_s = response.throttle_time_ms / 1000
+            self.connections.note_throttle(connection, throttle_s)
         if len(response.results) != len(request.appends):
             raise RequestError(self.side, "the response to AppendMirrored is incomplete")
-        await self._obey_throttle(response.throttle_time_ms / 1000)
+        await self._obey_throttle(throttle_s)
         return list(response.results)
 
     async def _obey_throttle(self, throttle_s: float) -> None:

@@ -77,6 +77,8 @@ class Connection:
     """The monotonic time from which the connection is not reused, because its SASL session will end."""
     used_at: float = 0.0
     """The monotonic time at which the connection became idle."""
+    throttled_until: float = 0.0
+    """The monotonic time until which the broker reads no request from the connection, because of a quota (KIP-219)."""
 
 
 @dataclass(frozen=True)
@@ -172,6 +174,13 @@ class Connections:
             if connection is not None:
                 self._release(address, connection)
 
+    def note_throttle(self, connection: Connection, throttle_s: float) -> None:
+        """Lend a connection to no request while the broker throttles it. Call this before the block of `use` ends.
+
+        A request would wait in the socket. It could time out there, or take effect long after this process has exited.
+        """
+        connection.throttled_until = self._clock.monotonic() + throttle_s
+
     def expire(self) -> None:
         """Close idle connections that are no longer used, and forget old failures."""
         now = self._clock.monotonic()
@@ -196,13 +205,15 @@ class Connections:
     def _take_idle(self, address: Address) -> Connection | None:
         """Remove the most recently used connection to an address from the pool, and return it.
 
-        A connection that is broken, or whose SASL session ends soon, is closed instead, and the next one is tried. The
-        result is None if none is left.
+        A throttled connection stays in the pool. A connection that is broken, or whose SASL session ends soon, is closed.
+        The next one is then tried, and the result is None if none is left.
         """
-        idle = self._idle.get(address)
-        while idle:
-            connection = idle.pop()
-            if not connection.peer.closed and self._clock.monotonic() < connection.expires_at:
+        idle, now = self._idle.get(address, []), self._clock.monotonic()
+        for index in reversed(range(len(idle))):
+            if now < idle[index].throttled_until:
+                continue
+            connection = idle.pop(index)
+            if not connection.peer.closed and now < connection.expires_at:
                 return connection
             connection.peer.close()
         return None
