@@ -28,6 +28,8 @@ from strandline_protocol.errors import ErrorCode
 TIMEOUT_S: Final = 10.0
 _MAX_THROTTLE_S: Final = 30.0
 """The longest wait after a response, even if the broker requests a longer one."""
+_MAX_APPEND_PAUSE_S: Final = 600.0
+"""The longest throttle that a Strandline broker requests."""
 _MAX_ELEMENTS: Final = 5_000_000
 """The most array elements that are decoded from one response, which limits the memory that a response can take.
 
@@ -119,6 +121,8 @@ class Cluster:
         self._timeout_s = timeout_s
         self._rotates = rotates
         self._coordinators: dict[str, Coordinator] = {}
+        self._appends_resume_at: dict[int, float] = {}
+        """By broker, the loop's time at which the last throttle of an append ends."""
         self._address_index = 0
         """Selects the address for a request that any broker can serve, modulo the number of candidates."""
 
@@ -334,6 +338,10 @@ class Cluster:
     ) -> list[append_mirrored.MirroredResult]:
         """Send AppendMirrored, Strandline's form of Produce that keeps offsets. Return a result for each append."""
         self._require_permitted(ApiKey.PRODUCE)
+        # A throttle pauses only one connection, so an append on another one would exceed the quota.
+        loop = asyncio.get_running_loop()
+        if (pause_s := self._appends_resume_at.get(broker, 0.0) - loop.time()) > 0:
+            await asyncio.sleep(pause_s)
         async with self.connections.use(
             self._address(broker), TIMEOUT_S + request.timeout_ms / 1000
         ) as connection:
@@ -345,6 +353,8 @@ class Cluster:
             response = append_mirrored.decode_response_body(body)
             throttle_s = response.throttle_time_ms / 1000
             self.connections.note_throttle(connection, throttle_s)
+        if throttle_s > 0:
+            self._appends_resume_at[broker] = loop.time() + min(throttle_s, _MAX_APPEND_PAUSE_S)
         if len(response.results) != len(request.appends):
             raise RequestError(self.side, "the response to AppendMirrored is incomplete")
         await self._obey_throttle(throttle_s)

@@ -219,13 +219,15 @@ class Connections:
         return None
 
     def _release(self, address: Address, connection: Connection) -> None:
-        """Return a connection to the pool, or close it if it is broken or the pool for its address is full."""
-        idle = self._idle.setdefault(address, [])
-        if connection.peer.closed or len(idle) >= _MAX_IDLE_PER_BROKER:
+        """Return a connection to the pool, or close it if it is broken. A full pool closes its least recently used one."""
+        if connection.peer.closed:
             connection.peer.close()
-        else:
-            connection.used_at = self._clock.monotonic()
-            idle.append(connection)
+            return
+        connection.used_at = self._clock.monotonic()
+        idle = self._idle.setdefault(address, [])
+        idle.append(connection)
+        if len(idle) > _MAX_IDLE_PER_BROKER:
+            idle.pop(0).peer.close()
 
     async def _load_settings(self) -> _LoadedSettings:
         """Return the cached settings, or read them again if they are older than `_RELOAD_S`."""

@@ -18,9 +18,9 @@ from strandline_protocol.append_mirrored import AppendMirroredRequest, MirroredA
 RECORD = bytes(100_000)
 
 
-async def append(target):
+async def append(target, offset=0):
     topic_id = target.broker.view.topics["copy"].topic_id.bytes
-    batch = MirroredAppend(topic_id, 0, SOURCE, 0, 0, data(0, RECORD))
+    batch = MirroredAppend(topic_id, 0, SOURCE, offset, 0, data(offset, RECORD))
     await target.client.append(0, AppendMirroredRequest(5000, [batch]))
 
 
@@ -48,5 +48,23 @@ def test_a_commit_does_not_wait_for_the_throttle_of_a_transfer(tmp_path, transfe
                 await target.commit("billing", "plain", 1)
 
             await throttled
+
+    run_on_virtual_time(scenario())
+
+
+def test_an_append_waits_for_the_whole_throttle_of_the_previous_one(tmp_path):
+    async def scenario():
+        async with site(tmp_path, "target") as target:
+            await target.create("copy", settings=FOLLOWING)
+            quota = {"client-id": tool_clients.MIRROR}, {"producer_byte_rate": 1e3}
+            await target.retry(lambda client: set_limits(client, *quota))
+            await asyncio.sleep(1)
+            began_at = asyncio.get_running_loop().time()
+
+            await append(target)
+            await append(target, offset=1)
+
+            assert await target.offset("copy") == 2
+            assert asyncio.get_running_loop().time() - began_at > 90
 
     run_on_virtual_time(scenario())
