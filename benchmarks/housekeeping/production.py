@@ -13,6 +13,7 @@ from confluent_kafka import Producer
 from tests.real.children import run_in_real_time
 from tests.real.clients.load import LoadError
 from tests.real.clients.login import Login
+from tests.real.kafka.kafka_jars import ensure_jars
 from tests.real.systems import HOST, run_to_end, strandline_executable
 from tests.real.tiered_broker import HTTP_ABOVE
 from tests.real.tls_listener import TlsListener
@@ -73,6 +74,7 @@ def running(
     with ExitStack() as stack:
         stack.enter_context(deployments.default_writeback())
         if brokers > 1:
+            ensure_jars()  # for the Java clients; Maven cannot download from the zones' network
             stack.enter_context(slow_network.between_zones())
         login = Login("shop", secrets.token_hex(16))
         tls = TlsListener(workspace.directory, brokers, login)
