@@ -144,14 +144,16 @@ class AppendMirroredHandler:
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> bytes | Pending:
         """Start a request, or return HOLD while it must wait for its quota. Raises DecodeError."""
         quotas, size = self._broker.quotas, len(frame)
-        if quotas.on_produce and quotas.holds(connection, Limit.PRODUCE):
-            return HOLD
         # A request is always accepted if no other is waiting, so that even one above the limit can make progress.
         is_full = self._waiting_bytes > 0 and self._waiting_bytes + size > MAX_WAITING_BYTES
         if not is_full:
             # Copy the frame, because the connection reuses its buffer and the batches are patched in place.
             frame = memoryview(bytearray(frame))
         request = decode_request(frame, header.body_offset)
+        # A promotion only queries offsets, and must not wait for the throttle of earlier records.
+        is_query = all(append.expected_end == QUERY for append in request.appends)
+        if quotas.on_produce and not is_query and quotas.holds(connection, Limit.PRODUCE):
+            return HOLD
         appends = [_Append(append) for append in request.appends]
         if is_full:
             text = "too many copied batches are waiting for their replicas; try again"

@@ -1,7 +1,7 @@
 """Sends each request to the right broker of a cluster: a partition's leader, a group's coordinator, or any broker.
 
 `Cluster` borrows a connection, encodes the body in the newest version that both sides support, and decodes the response.
-If the response asks the client to slow down because of a quota, the call waits before it returns.
+If the response asks the client to slow down because of a quota, the call waits before it returns, except for `append`.
 
 The known leaders change only in `Cluster.refresh`. The owner calls it before the first request to a leader, and again
 after a request has failed, because the leader may have changed.
@@ -28,8 +28,6 @@ from strandline_protocol.errors import ErrorCode
 TIMEOUT_S: Final = 10.0
 _MAX_THROTTLE_S: Final = 30.0
 """The longest wait after a response, even if the broker requests a longer one."""
-_MAX_APPEND_PAUSE_S: Final = 600.0
-"""The longest throttle that a Strandline broker requests."""
 _MAX_ELEMENTS: Final = 5_000_000
 """The most array elements that are decoded from one response, which limits the memory that a response can take.
 
@@ -121,8 +119,6 @@ class Cluster:
         self._timeout_s = timeout_s
         self._rotates = rotates
         self._coordinators: dict[str, Coordinator] = {}
-        self._appends_resume_at: dict[int, float] = {}
-        """By broker, the loop's time at which the last throttle of an append ends."""
         self._address_index = 0
         """Selects the address for a request that any broker can serve, modulo the number of candidates."""
 
@@ -330,18 +326,19 @@ class Cluster:
             response = schema.read_message(schema.struct_of(api, version, is_request=False), cursor)
             throttle_s = getattr(response, "throttle_time", datetime.timedelta()).total_seconds()
             self.connections.note_throttle(connection, throttle_s)
-        await self._obey_throttle(throttle_s)
+        if throttle_s > 0:  # KIP-219
+            self.throttled_responses += 1
+            await asyncio.sleep(min(throttle_s, _MAX_THROTTLE_S))
         return response
 
     async def append(
         self, broker: int, request: append_mirrored.AppendMirroredRequest
-    ) -> list[append_mirrored.MirroredResult]:
-        """Send AppendMirrored, Strandline's form of Produce that keeps offsets. Return a result for each append."""
+    ) -> append_mirrored.AppendMirroredResponse:
+        """Send AppendMirrored, Strandline's form of Produce that keeps offsets. The response has a result for each append.
+
+        The caller must send this broker no records until the response's throttle has ended.
+        """
         self._require_permitted(ApiKey.PRODUCE)
-        # A throttle pauses only one connection, so an append on another one would exceed the quota.
-        loop = asyncio.get_running_loop()
-        if (pause_s := self._appends_resume_at.get(broker, 0.0) - loop.time()) > 0:
-            await asyncio.sleep(pause_s)
         async with self.connections.use(
             self._address(broker), TIMEOUT_S + request.timeout_ms / 1000
         ) as connection:
@@ -351,20 +348,10 @@ class Cluster:
                 append_mirrored.encode_request_body(request),
             )
             response = append_mirrored.decode_response_body(body)
-            throttle_s = response.throttle_time_ms / 1000
-            self.connections.note_throttle(connection, throttle_s)
-        if throttle_s > 0:
-            self._appends_resume_at[broker] = loop.time() + min(throttle_s, _MAX_APPEND_PAUSE_S)
+            self.connections.note_throttle(connection, response.throttle_time_ms / 1000)
         if len(response.results) != len(request.appends):
             raise RequestError(self.side, "the response to AppendMirrored is incomplete")
-        await self._obey_throttle(throttle_s)
-        return list(response.results)
-
-    async def _obey_throttle(self, throttle_s: float) -> None:
-        """Wait for the time that a broker has requested because of a quota (KIP-219)."""
-        if throttle_s > 0:
-            self.throttled_responses += 1
-            await asyncio.sleep(min(throttle_s, _MAX_THROTTLE_S))
+        return response
 
     def _require_permitted(self, api: ApiKey) -> None:
         if api not in self._versions:

@@ -78,7 +78,7 @@ class Connection:
     used_at: float = 0.0
     """The monotonic time at which the connection became idle."""
     throttled_until: float = 0.0
-    """The monotonic time until which the broker reads no request from the connection, because of a quota (KIP-219)."""
+    """The monotonic time at which the throttle in the last response ends (KIP-219). The broker reads no request before."""
 
 
 @dataclass(frozen=True)

@@ -136,7 +136,7 @@ async def test_a_marker_that_only_the_target_has_is_a_divergence(tmp_path):
             commit=False, producer_id=0, producer_epoch=0, coordinator_epoch=0, timestamp=1, base_offset=1
         )
         request = AppendMirroredRequest(1000, [partition.to_append(1, 0, marker)])
-        (result,) = await both.target.retry(lambda client: client.append(0, request))
+        (result,) = (await both.target.retry(lambda client: client.append(0, request))).results
         assert result.log_end == 2
         assert "differ at offset 1" in await both.problem(Reason.DIVERGED)
 

@@ -4,24 +4,35 @@ A checkpoint that waited in the throttled socket could time out, or be committed
 """
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from tests.harness.mirror.mirrored import FOLLOWING, SOURCE, data
-from tests.harness.mirror.mirrors import site
+from tests.harness.mirror.mirrors import PORT, SPEC, pair, site
 from tests.virtual.virtual_run import run_on_virtual_time
 
 from strandline_client.kafka.requests.quotas import set_limits
 from strandline_client.reading.fetch import fetch_one
 from strandline_cluster.settings import tool_clients
 from strandline_protocol.append_mirrored import AppendMirroredRequest, MirroredAppend
+from strandline_workers.mirror.spec import Selector
+from strandline_workers.mirror.status import TopicState
 
+ORDERS = "shop.orders"
 RECORD = bytes(100_000)
 
 
-async def append(target, offset=0):
+async def set_quota(target):
+    limits = {"producer_byte_rate": 1e3, "consumer_byte_rate": 1e3}
+    await target.retry(lambda client: set_limits(client, {"client-id": tool_clients.MIRROR}, limits))
+    await asyncio.sleep(1)
+
+
+async def append(target):
     topic_id = target.broker.view.topics["copy"].topic_id.bytes
-    batch = MirroredAppend(topic_id, 0, SOURCE, offset, 0, data(offset, RECORD))
-    await target.client.append(0, AppendMirroredRequest(5000, [batch]))
+    batch = MirroredAppend(topic_id, 0, SOURCE, 0, 0, data(0, RECORD))
+    response = await target.client.append(0, AppendMirroredRequest(5000, [batch]))
+    await asyncio.sleep(response.throttle_time_ms / 1000)
 
 
 async def fetch(target):
@@ -37,12 +48,10 @@ def test_a_commit_does_not_wait_for_the_throttle_of_a_transfer(tmp_path, transfe
             await target.create("plain")
             await target.create("copy", settings=FOLLOWING)
             await target.commit("billing", "plain", 0)
-            quota = {"client-id": tool_clients.MIRROR}, {"producer_byte_rate": 1e3, "consumer_byte_rate": 1e3}
-            await target.retry(lambda client: set_limits(client, *quota))
-            await asyncio.sleep(1)
+            await set_quota(target)
             throttled = asyncio.create_task(transfer(target))
             await asyncio.sleep(1)
-            assert (target.client.throttled_responses, throttled.done()) == (1, False)
+            assert not throttled.done()
 
             async with asyncio.timeout(1):
                 await target.commit("billing", "plain", 1)
@@ -52,19 +61,51 @@ def test_a_commit_does_not_wait_for_the_throttle_of_a_transfer(tmp_path, transfe
     run_on_virtual_time(scenario())
 
 
-def test_an_append_waits_for_the_whole_throttle_of_the_previous_one(tmp_path):
-    async def scenario():
-        async with site(tmp_path, "target") as target:
-            await target.create("copy", settings=FOLLOWING)
-            quota = {"client-id": tool_clients.MIRROR}, {"producer_byte_rate": 1e3}
-            await target.retry(lambda client: set_limits(client, *quota))
+async def throttle_mirror(both, records):
+    """Start a mirror of three partitions, and give each partition records that take 100 s each under the quota."""
+    await both.source.create(ORDERS, 3)
+    await both.start()
+    await both.copied(0, 0, 0)
+    await set_quota(both.target)
+    for _ in range(records):
+        for partition in range(3):
+            await both.source.produce(ORDERS, RECORD, partition=partition)
             await asyncio.sleep(1)
-            began_at = asyncio.get_running_loop().time()
 
-            await append(target)
-            await append(target, offset=1)
 
-            assert await target.offset("copy") == 2
-            assert asyncio.get_running_loop().time() - began_at > 90
+def copied_records(both):
+    return sum(both.target.broker.replicas.find(ORDERS, index).log_end_offset for index in range(3))
 
-    run_on_virtual_time(scenario())
+
+async def test_a_mirror_obeys_a_long_throttle_on_all_connections_and_reports_no_problem(tmp_path):
+    async with pair(tmp_path) as both:
+        await throttle_mirror(both, records=1)
+        for _ in range(80):
+            assert (copied_records(both), both.copier.status().all_problems()) == (1, [])
+            await asyncio.sleep(1)
+        await asyncio.sleep(110)
+        assert copied_records(both) == 3
+
+
+async def test_a_forced_promotion_does_not_wait_for_a_throttle(tmp_path):
+    async with pair(tmp_path) as both:
+        await throttle_mirror(both, records=2)
+
+        both.copier.update(replace(SPEC, promote=(Selector(ORDERS, force=True),)))
+        async with asyncio.timeout(5):
+            await both.until(lambda status: status.topics[0].state is TopicState.PROMOTED)
+
+        await asyncio.sleep(100)
+        assert copied_records(both) == 1
+
+
+async def test_a_full_pool_of_throttled_connections_keeps_a_usable_one(tmp_path):
+    async with site(tmp_path, "target") as target:
+        pool, address = target.client.connections, ("target", PORT)
+        for _ in range(20):
+            async with pool.use(address, 1) as throttled:
+                pool.note_throttle(throttled, 60)
+        async with pool.use(address, 1) as first:
+            assert first is not throttled
+        async with pool.use(address, 1) as second:
+            assert second is first

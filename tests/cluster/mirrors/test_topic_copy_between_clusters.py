@@ -133,3 +133,18 @@ async def test_a_restored_compacted_topic_resumes_only_with_its_first_state_and_
 
         assert await offsets_in(target) == COMPACTED
         assert await target.produce(ORDERS, b"new", key=b"new") == ErrorCode.NONE
+
+
+async def test_a_copy_outlasts_a_throttle_of_several_minutes(tmp_path):
+    async with pair(tmp_path) as both:
+        await both.source.create(ORDERS)
+        for _ in range(6):
+            await both.source.produce(ORDERS, bytes(900_000))
+        quota = {"client-id": tool_clients.MIRROR}, {"producer_byte_rate": 2e4}
+        await both.target.retry(lambda client: set_limits(client, *quota))
+        began_at = both.clock.monotonic()
+
+        await copy(both)
+
+        assert await both.target.offset(ORDERS) == 6
+        assert both.clock.monotonic() - began_at > 150

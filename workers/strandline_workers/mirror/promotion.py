@@ -256,8 +256,8 @@ class Promotions:
             for first in range(0, len(keys), MAX_PARTITIONS):
                 queried = [by_key[key] for key in keys[first : first + MAX_PARTITIONS]]
                 request = AppendMirroredRequest(0, [partition.to_append(QUERY) for partition in queried])
-                results = await target.append(broker, request)
-                for partition, result in zip(queried, results, strict=True):
+                response = await target.append(broker, request)
+                for partition, result in zip(queried, response.results, strict=True):
                     is_promoted = result.error_code == ErrorCode.POLICY_VIOLATION
                     is_replicating = result.high_watermark != result.log_end
                     if is_promoted or is_replicating:

@@ -12,6 +12,9 @@ task sets that event when it ends. A partition is `busy` while a task works on i
 Each source broker has at most one fetch in flight, and its partitions take turns. A partition is not fetched again until
 its append has ended, nor while its target broker has too many appends in flight. That limits memory, and a slow partition
 or broker delays no other. A fetch does not wait for new records, because it would delay partitions that become ready.
+
+A target broker throttles only the connection that carried an append. The copier has several connections, so it delays
+all its appends to that broker itself. Its other requests, such as checkpoints and a promotion's queries, continue.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ from strandline_protocol.errors import ErrorCode
 from strandline_workers.mirror import rules
 from strandline_workers.mirror.errors import Side, problem_of
 from strandline_workers.mirror.resume import resume
-from strandline_workers.mirror.state import Mirror, Partition
+from strandline_workers.mirror.state import Mirror, Partition, Topic
 from strandline_workers.mirror.status import Problem, Reason
 
 FETCH_BYTES: Final = 4 << 20
@@ -157,7 +160,7 @@ class Records:
                 partition.appending = True
         for (target, _), chunks in appends.items():
             self._appends[target] += 1
-            self._start(list(chunks), self._append(target, chunks))
+            self._start(list(chunks), self._deliver(target, chunks))
 
     def _next_chunk(
         self, partition: Partition, offset: int, result: Fetched, sent_at: float, *, is_full: bool
@@ -239,6 +242,26 @@ class Records:
             partition.state = state._replace(complete_ms=INCOMPLETE_MS)
         return problem
 
+    async def _deliver(self, broker: int, chunks: dict[Partition, rules.Chunk]) -> None:
+        """Append or discard chunks, and release their partitions. A discarded chunk is fetched again."""
+        if await self._wait_for_throttle(broker, {partition.topic for partition in chunks}):
+            await self._append(broker, chunks)
+        self._appends[broker] -= 1
+        for partition in chunks:
+            partition.busy = partition.appending = False
+
+    async def _wait_for_throttle(self, broker: int, topics: set[Topic]) -> bool:
+        """Return True when a broker's throttle has ended, or False as soon as one of the topics must get no records.
+
+        A throttle can last minutes, and a promotion waits for every chunk of its topics.
+        """
+        mirror = self._mirror
+        while mirror.clock.monotonic() < mirror.throttled_until.get(broker, 0.0):
+            if self._is_paused() or not all(mirror.may_append(topic) for topic in topics):
+                return False
+            await asyncio.sleep(_ACTIVE_POLL_S)
+        return True
+
     async def _append(self, broker: int, chunks: dict[Partition, rules.Chunk]) -> None:
         """Append chunks on one target broker, after saving the checkpoints that must precede them."""
         mirror, partitions = self._mirror, list(chunks)
@@ -262,18 +285,17 @@ class Records:
             )
             for partition, chunk in chunks.items()
         ]
+        if not appends:
+            return
         try:
-            if appends:
-                results = await mirror.target.append(
-                    broker, AppendMirroredRequest(_APPEND_TIMEOUT_MS, appends)
-                )
-                for (partition, chunk), result in zip(chunks.items(), results, strict=True):
-                    self._record_append_result(partition, chunk, result)
+            response = await mirror.target.append(broker, AppendMirroredRequest(_APPEND_TIMEOUT_MS, appends))
         except RequestError as error:
             self._fail(list(chunks), error)
-        self._appends[broker] -= 1
-        for partition in partitions:
-            partition.busy = partition.appending = False
+            return
+        throttled_until = mirror.clock.monotonic() + response.throttle_time_ms / 1000
+        mirror.throttled_until[broker] = max(throttled_until, mirror.throttled_until.get(broker, 0.0))
+        for (partition, chunk), result in zip(chunks.items(), response.results, strict=True):
+            self._record_append_result(partition, chunk, result)
 
     def _record_append_result(self, partition: Partition, chunk: rules.Chunk, result: MirroredResult) -> None:
         """Record the result of one partition's append."""

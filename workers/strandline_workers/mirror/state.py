@@ -368,6 +368,8 @@ class Mirror:
     topic is found.
     """
     copied_bytes: int = 0
+    throttled_until: dict[int, float] = field(default_factory=dict)
+    """By target broker, the monotonic time before which it must get no records, because of a quota or a filling disk."""
     only: Collection[str] | None = None
     """The names of the topics that this copier handles, or None for all selected topics. The creation, records and
     checkpoints of other topics are left to another copier.

@@ -66,7 +66,8 @@ from strandline_workers.mirror.spec import MirrorSpec, Selector, TopicCopy
 from strandline_workers.mirror.status import UNAVAILABLE, MirrorStatus, Problem, Reason
 
 _POLL_S: Final = 0.1
-# The command gives up after this long without progress. Running it again resumes the copy.
+# The command gives up after this long without progress, not counting the throttle that follows progress. Running it
+# again resumes the copy.
 _GIVE_UP_S: Final = 120.0
 _RETRIES: Final = RetryPolicy(timeout_s=30.0)
 # A checkpoint may have the problem of an earlier run, so the copier gets this long to make progress.
@@ -341,6 +342,7 @@ class TopicCopier:
     ) -> MirrorStatus:
         """Return the copier's status once `is_done` accepts it. Raises CommandError if the copy makes no progress."""
         lag, progressed_at = None, self._clock.monotonic()
+        resumes_at = progressed_at
         while True:
             finished, _ = await asyncio.wait([task], timeout=_POLL_S)
             if finished:
@@ -351,10 +353,11 @@ class TopicCopier:
             show_progress(status)
             if status.lag != lag:
                 lag, progressed_at = status.lag, now
+                resumes_at = max([now, *copier.mirror.throttled_until.values()])
             problems = status.all_problems()
             if now > progressed_at + _STALLED_S:
                 self._raise_permanent_problem(problems)
-            if now > progressed_at + _GIVE_UP_S:
+            if now > resumes_at + _GIVE_UP_S:
                 problems += [blocker for topic in status.topics for blocker in topic.blockers]
                 cause = f": {problems[0].message}" if problems else ""
                 raise CommandError(f"no progress for {_GIVE_UP_S:.0f} s{cause}")
