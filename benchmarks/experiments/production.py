@@ -1,4 +1,4 @@
-"""The whole configuration of production.yaml: the latency of applications, and the highest throughput."""
+"""A Cluster with a bucket and the default settings: the latency of applications, and the highest throughput."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from benchmarks.housekeeping.cases import TOPIC, Scale, Tails
 from benchmarks.housekeeping.experiment import of_case
 from benchmarks.java_loads import PEAK
 
-_SCALE = Scale(BROKERS, partitions=120, interval_s=300, cycles=1)
+_SCALE = Scale(BROKERS, partitions=120, interval_s=600, cycles=1)
 _SEGMENT_MIB = 4
 
 
@@ -41,7 +41,7 @@ def _measure_peak(system: System, workspace: Workspace) -> Values:
 
 
 EXPERIMENTS = (
-    replace(of_case("tails", _SCALE), name="production", suites={"page": (FSYNC,)}, limit_s=900),
+    replace(of_case("tails", _SCALE), name="production", suites={"page": (FSYNC,)}, limit_s=1500),
     Experiment(
         name="production-peak",
         title="Highest throughput of the production configuration",

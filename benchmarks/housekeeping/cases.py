@@ -75,7 +75,7 @@ class Case:
         self.scale = scale
 
     def broker_config(self) -> dict[str, str]:
-        """Return the settings that differ from production.yaml."""
+        """Return the settings that differ from the defaults."""
         return {_POINT_INTERVAL: "0", _TAIL_INTERVAL: "0"}
 
     def prepare(self, _production: Production, /) -> None:

@@ -148,7 +148,7 @@ def of_case(name: str, scale: Scale) -> Experiment:
         name=name,
         title=f"Housekeeping with {scale.partitions:,} partitions, in cycles of {scale.interval_s} s",
         method=(
-            "The settings are those of production.yaml, with TLS, SCRAM, ACLs, simulated cloud volumes and a simulated S3 "
+            "The settings are the defaults of a Cluster, with TLS, SCRAM, ACLs, simulated cloud volumes and a simulated S3 "
             f"over HTTPS. {_PROBE if scale.brokers == 1 else _APPLICATIONS}"
         ),
         rows=_ROWS,

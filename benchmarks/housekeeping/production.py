@@ -1,4 +1,4 @@
-"""Runs brokers with the settings of manifests/examples/production.yaml, on simulated volumes and a simulated S3."""
+"""Runs brokers with the defaults of a Cluster with a bucket, on simulated volumes and a simulated S3."""
 
 from __future__ import annotations
 
@@ -23,7 +23,6 @@ from benchmarks.deployments import Deployment
 from benchmarks.disturbance import slow_bucket, slow_network
 from benchmarks.disturbance.slow_bucket import Traffic
 from benchmarks.experiment import System, Workspace
-from strandline_broker.config.broker import RACK_AWARE_REPLICA_SELECTOR
 
 _TIMEOUT_S = 60
 _FLUSH_TIMEOUT_S = 600
@@ -85,12 +84,10 @@ def running(
             "inter_broker_encryption": "true",
             "min.insync.replicas": str(min(2, brokers)),
             "remote.storage.enable": "true",
-            "replica_selector_class": RACK_AWARE_REPLICA_SELECTOR,
             "tiering_ca_file": str(tls.certificate),
             **config,
         }
-        options = [*bucket.options(), "--racks", ",".join(f"zone-{broker}" for broker in range(brokers))]
-        cluster = workspace.new_cluster(system, settings, size=brokers, tls=tls, options=options)
+        cluster = workspace.new_cluster(system, settings, size=brokers, tls=tls, options=bucket.options())
         devices = stack.enter_context(deployments.running_on_slow_volumes(cluster, workspace.directory))
         for device in devices:
             run_in_real_time(device.server_pid)
