@@ -11,6 +11,7 @@ from tests.harness.mirror.mirrored import FOLLOWING, SOURCE, data
 from tests.harness.mirror.mirrors import PORT, SPEC, pair, site
 from tests.virtual.virtual_run import run_on_virtual_time
 
+from strandline_broker.security import quotas
 from strandline_client.kafka.requests.quotas import set_limits
 from strandline_client.reading.fetch import fetch_one
 from strandline_cluster.settings import tool_clients
@@ -61,15 +62,15 @@ def test_a_commit_does_not_wait_for_the_throttle_of_a_transfer(tmp_path, transfe
     run_on_virtual_time(scenario())
 
 
-async def throttle_mirror(both, records):
-    """Start a mirror of three partitions, and give each partition records that take 100 s each under the quota."""
+async def throttle_mirror(both, records, value=RECORD):
+    """Start a mirror of three partitions, and give each partition records. A `RECORD` takes 100 s under the quota."""
     await both.source.create(ORDERS, 3)
     await both.start()
     await both.copied(0, 0, 0)
     await set_quota(both.target)
     for _ in range(records):
         for partition in range(3):
-            await both.source.produce(ORDERS, RECORD, partition=partition)
+            await both.source.produce(ORDERS, value, partition=partition)
             await asyncio.sleep(1)
 
 
@@ -79,12 +80,32 @@ def copied_records(both):
 
 async def test_a_mirror_obeys_a_long_throttle_on_all_connections_and_reports_no_problem(tmp_path):
     async with pair(tmp_path) as both:
-        await throttle_mirror(both, records=1)
-        for _ in range(80):
-            assert (copied_records(both), both.copier.status().all_problems()) == (1, [])
+        # The pause is so long that the pool closes the throttled connection, and the broker holds appends on new ones.
+        await throttle_mirror(both, records=1, value=bytes(150_000))
+        counts = []
+        for _ in range(300):
+            assert not both.copier.status().all_problems()
+            counts.append(copied_records(both))
             await asyncio.sleep(1)
-        await asyncio.sleep(110)
-        assert copied_records(both) == 3
+        assert (counts[130], counts[270], counts[-1]) == (1, 2, 3)
+
+
+async def test_partitions_take_turns_under_throttles_of_equal_length(tmp_path, monkeypatch):
+    monkeypatch.setattr(quotas, "MAX_DELAY_S", 3.0)
+    async with pair(tmp_path) as both:
+        await throttle_mirror(both, records=40)
+        ends = [partition.copied for partition in both.copier.status().topics[0].partitions]
+        assert min(ends) >= 30
+
+
+async def test_a_waiting_chunk_is_discarded_when_its_topic_leaves_the_spec(tmp_path):
+    async with pair(tmp_path) as both:
+        await throttle_mirror(both, records=1)
+
+        both.copier.update(replace(SPEC, topics=(Selector("shop.other"),)))
+
+        await asyncio.sleep(100)
+        assert copied_records(both) == 1
 
 
 async def test_a_forced_promotion_does_not_wait_for_a_throttle(tmp_path):

@@ -14,7 +14,8 @@ its append has ended, nor while its target broker has too many appends in flight
 or broker delays no other. A fetch does not wait for new records, because it would delay partitions that become ready.
 
 A target broker throttles only the connection that carried an append. The copier has several connections, so it delays
-all its appends to that broker itself. Its other requests, such as checkpoints and a promotion's queries, continue.
+its appends to that broker itself, and sends them one at a time in their order until a response has no throttle. Its
+checkpoints and a promotion's queries continue.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
@@ -35,7 +36,7 @@ from strandline_protocol.errors import ErrorCode
 from strandline_workers.mirror import rules
 from strandline_workers.mirror.errors import Side, problem_of
 from strandline_workers.mirror.resume import resume
-from strandline_workers.mirror.state import Mirror, Partition, Topic
+from strandline_workers.mirror.state import Mirror, Partition
 from strandline_workers.mirror.status import Problem, Reason
 
 FETCH_BYTES: Final = 4 << 20
@@ -67,8 +68,8 @@ class Records:
         self._tasks = asyncio.TaskGroup()
         self._fetching: set[int] = set()
         """The source brokers that have a fetch in flight."""
-        self._appends: Counter[int] = Counter()
-        """The number of appends in flight, by target broker."""
+        self._appends: defaultdict[int, list[dict[Partition, rules.Chunk]]] = defaultdict(list)
+        """The appends that wait or are in flight, by target broker, with the oldest first."""
         self._resumes: Counter[tuple[int, int]] = Counter()
         """The number of running verifications, by source broker and target broker."""
 
@@ -111,8 +112,8 @@ class Records:
                         self._resumes[source, target] += 1
                         self._start([partition], self._resume(partition, (source, target)))
                     continue
-                have_capacity = source not in self._fetching and self._appends[target] < _APPENDS_PER_BROKER
-                if may_append and have_capacity:
+                has_room = len(self._appends[target]) < _APPENDS_PER_BROKER
+                if may_append and has_room and source not in self._fetching:
                     fetches.setdefault(source, []).append(partition)
         for broker, partitions in fetches.items():
             partitions.sort(key=lambda partition: partition.served_at)
@@ -159,7 +160,7 @@ class Records:
                 appends.setdefault(route, {})[partition] = chunk
                 partition.appending = True
         for (target, _), chunks in appends.items():
-            self._appends[target] += 1
+            self._appends[target].append(chunks)
             self._start(list(chunks), self._deliver(target, chunks))
 
     def _next_chunk(
@@ -244,21 +245,24 @@ class Records:
 
     async def _deliver(self, broker: int, chunks: dict[Partition, rules.Chunk]) -> None:
         """Append or discard chunks, and release their partitions. A discarded chunk is fetched again."""
-        if await self._wait_for_throttle(broker, {partition.topic for partition in chunks}):
+        if await self._wait_for_turn(broker, chunks):
             await self._append(broker, chunks)
-        self._appends[broker] -= 1
+        self._appends[broker].remove(chunks)
         for partition in chunks:
             partition.busy = partition.appending = False
 
-    async def _wait_for_throttle(self, broker: int, topics: set[Topic]) -> bool:
-        """Return True when a broker's throttle has ended, or False as soon as one of the topics must get no records.
+    async def _wait_for_turn(self, broker: int, chunks: dict[Partition, rules.Chunk]) -> bool:
+        """Return True when a broker's throttle permits an append, or False as soon as one of its topics must get no records.
 
         A throttle can last minutes, and a promotion waits for every chunk of its topics.
         """
-        mirror = self._mirror
-        while mirror.clock.monotonic() < mirror.throttled_until.get(broker, 0.0):
+        mirror, topics = self._mirror, {partition.topic for partition in chunks}
+        while broker in mirror.throttled_until:
             if self._is_paused() or not all(mirror.may_append(topic) for topic in topics):
                 return False
+            is_oldest = self._appends[broker][0] is chunks
+            if is_oldest and mirror.clock.monotonic() >= mirror.throttled_until[broker]:
+                return True
             await asyncio.sleep(_ACTIVE_POLL_S)
         return True
 
@@ -292,8 +296,7 @@ class Records:
         except RequestError as error:
             self._fail(list(chunks), error)
             return
-        throttled_until = mirror.clock.monotonic() + response.throttle_time_ms / 1000
-        mirror.throttled_until[broker] = max(throttled_until, mirror.throttled_until.get(broker, 0.0))
+        mirror.note_throttle(broker, response.throttle_time_ms / 1000)
         for (partition, chunk), result in zip(chunks.items(), response.results, strict=True):
             self._record_append_result(partition, chunk, result)
 

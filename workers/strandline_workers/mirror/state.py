@@ -369,7 +369,9 @@ class Mirror:
     """
     copied_bytes: int = 0
     throttled_until: dict[int, float] = field(default_factory=dict)
-    """By target broker, the monotonic time before which it must get no records, because of a quota or a filling disk."""
+    """By target broker, the monotonic time before which it must get no records, because of a quota or a filling disk. An
+    entry stays until an append after that time is not throttled.
+    """
     only: Collection[str] | None = None
     """The names of the topics that this copier handles, or None for all selected topics. The creation, records and
     checkpoints of other topics are left to another copier.
@@ -385,6 +387,13 @@ class Mirror:
         """Record that a step has run, with the problem that it had, or with None if it succeeded."""
         self.step_problems.setdefault(step, TrackedProblem()).set(problem, self.clock.monotonic())
         self.attempted.add(step)
+
+    def note_throttle(self, broker: int, throttle_s: float) -> None:
+        """Record the throttle in a target broker's response to an append. It never shortens an earlier one."""
+        now = self.clock.monotonic()
+        ends_at = max(now + throttle_s, self.throttled_until.pop(broker, now))
+        if ends_at > now:
+            self.throttled_until[broker] = ends_at
 
     def problem(self, step: str) -> Problem | None:
         """Return the current problem of a step."""
@@ -438,8 +447,10 @@ class Mirror:
         """Return whether the copier may append records to a topic.
 
         Appending stops during the last steps of a promotion. It also stops as soon as a forced promotion is requested,
-        because another copier may already be storing the final end offsets.
+        because another copier may already be storing the final end offsets. A chunk can also outlive its topic's selection.
         """
+        if self.topics.get(topic.source_name) is not topic:
+            return False
         request = self.request(topic)
         is_forced = request is not None and request.force
         return not (topic.frozen or topic.promoted or is_forced)
