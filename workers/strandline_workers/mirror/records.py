@@ -252,7 +252,7 @@ class Records:
             partition.busy = partition.appending = False
 
     async def _wait_for_turn(self, broker: int, chunks: dict[Partition, rules.Chunk]) -> bool:
-        """Return True when a broker's throttle permits an append, or False as soon as one of its topics must get no records.
+        """Return True once the broker's throttle permits this append, or False if one of its topics must get no records.
 
         A throttle can last minutes, and a promotion waits for every chunk of its topics.
         """
