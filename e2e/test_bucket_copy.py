@@ -103,7 +103,7 @@ def commit_billing(server, offsets):
         client.commit(offsets=positions, asynchronous=False)
 
 
-def keep_ledger(server, wait_for_point):
+def keep_ledger(server, flush):
     """Write both topics, and return their ledger. Then commit a transaction that was open, and change everything."""
     ledger, producer = Ledger(), transactions.transactional_producer(server, "shop")
     for label in (b"first", b"second"):
@@ -117,7 +117,7 @@ def keep_ledger(server, wait_for_point):
     ledger.billing = {index: 40 + index for index in range(PARTITIONS)}
     commit_billing(server, ledger.billing)
     wait_for(lambda: len(read_all(server, "prices", PARTITIONS)) < KEYS * 2, READY_S, "the compaction")
-    wait_for_point(now())
+    flush()  # An ordinary point can keep the segments that were uploaded before the compaction.
     # A point waits for its open transactions, so only tails have this one.
     write_orders(producer, "open")
     time.sleep(3 * BROKER_CONFIG["tiering_tail_interval_ms"] / 1000)
@@ -323,15 +323,8 @@ def test_purged_topics_come_back_with_one_command_each(operator, buckets, tmp_pa
     demo = start_cluster(operator, writable)
     server = demo.outside()
 
-    def wait_for_point(after):
-        wait_for(
-            lambda: demo.cluster()["status"].get("restorePoint", {}).get("time", "") > after,
-            READY_S,
-            "a point",
-        )
-
     with payments_keep_serving(server):
-        ledger = keep_ledger(server, wait_for_point)
+        ledger = keep_ledger(server, demo.flush)
         operator.kubectl("delete", "topics.strandline.io", "orders", "prices", "--namespace", SHOP)
         wait_for_purge(s3, writable)
         copies = Copies(server, readable, tmp_path)
