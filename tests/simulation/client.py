@@ -48,6 +48,7 @@ class SimClient:
         self._channels: dict[tuple[str, int], FrameChannel] = {}
         self._correlation_id = 0
         self._refreshing: asyncio.Task[None] | None = None
+        self.has_refresh_failed = False
 
     def now_ms(self) -> int:
         """Return this client's wall clock."""
@@ -106,7 +107,9 @@ class SimClient:
         try:
             found = messages.read_metadata(await self.ask_any(messages.metadata, 2.0))
         except ChannelClosed:
+            self.has_refresh_failed = True
             return
+        self.has_refresh_failed = False
         self._brokers.update(found.brokers)
         # Leader epochs restart when a topic is recreated, so the newest response wins for a deletable topic.
         for partition in [known for known in self.leaders if known[0] in self.journal.deletable]:

@@ -208,6 +208,15 @@ class Ledger:
 
     # -- log start offsets --
 
+    def end_of_vanished_manifests(self, partition: TopicPartition) -> int:
+        """Return the highest end among the manifests that a fault has removed from the bucket, or 0."""
+        ends = [0]
+        for name, manifest in self._manifests.get(partition, {}).items():
+            key = self._keys[partition].topic.partition(partition[1]).key(name)
+            if self.bucket.damaged.get(key, b"") is None:
+                ends.append(manifest.end_offset)
+        return max(ends)
+
     def begins_here(self, partition: TopicPartition, offset: int, who: str) -> None:
         """Check that a replica may lack all records below `offset`."""
         truth = self.truth(partition)

@@ -185,5 +185,9 @@ class TierProbes(PartitionProbe):
                 partition = node.broker.replicas.find_for_broker(
                     self.ledger.journal.topic_key(name[0]), name[1]
                 )
-                if partition is not None and partition.tier is not None and not partition.log.failed:
-                    self.ledger.begins_here(name, partition.log.start_offset, node.host)
+                if partition is None or partition.tier is None or partition.log.failed:
+                    continue
+                # A follower may have relied on a manifest that has vanished since. The leader must then have the records.
+                start = partition.log.start_offset
+                if partition.is_leader or start > self.ledger.end_of_vanished_manifests(name):
+                    self.ledger.begins_here(name, start, node.host)

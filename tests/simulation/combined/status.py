@@ -228,10 +228,21 @@ class Status(Feature):
             if (leader := client.leader(partition)) is not None:
                 with contextlib.suppress(ChannelClosed):
                     succeeded = await probe(client, partition, leader)
-            self._judge((api, partition), succeeded=succeeded)
+            if succeeded or not self._has_missed_election(client, partition):
+                self._judge((api, partition), succeeded=succeeded)
             if not succeeded:
                 await client.refresh()
             await asyncio.sleep(_PROBE_INTERVAL_S)
+
+    def _has_missed_election(self, client: SimClient, partition: TopicPartition) -> bool:
+        """Return whether a canary uses an old leader because its last Metadata request failed."""
+        known = client.leader(partition)
+        if known is None or not client.has_refresh_failed:
+            return False
+        return any(
+            live.name == partition and live.leader is not None and live.state.leader_epoch > known.epoch
+            for live in self.world.live_partitions([partition[0]])
+        )
 
     async def _produce(self, client: SimClient, partition: TopicPartition, leader: messages.Leader) -> bool:
         batch = bytes(build_batch([Record(-1, client.now_ms(), None, b"canary", ())]))
