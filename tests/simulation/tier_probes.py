@@ -180,6 +180,8 @@ class TierProbes(PartitionProbe):
         self._compare(name)
 
     def _compare(self, name: TopicPartition) -> None:
+        truth = self.ledger.truth(name)
+        newest_epoch = truth.name.leader_epoch if truth else 0
         for node in self.cluster.nodes:
             if node.ready and node.broker is not None:
                 partition = node.broker.replicas.find_for_broker(
@@ -187,7 +189,8 @@ class TierProbes(PartitionProbe):
                 )
                 if partition is None or partition.tier is None or partition.log.failed:
                     continue
-                # A follower may have relied on a manifest that has vanished since. The leader must then have the records.
+                # A replica may have relied on a manifest that has vanished since. The newest leader must have the records.
                 start = partition.log.start_offset
-                if partition.is_leader or start > self.ledger.end_of_vanished_manifests(name):
+                is_newest_leader = partition.is_leader and partition.leader_epoch >= newest_epoch
+                if is_newest_leader or start > self.ledger.end_of_vanished_manifests(name):
                     self.ledger.begins_here(name, start, node.host)
