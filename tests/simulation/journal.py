@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 from tests.checks.history import Ack, History, Key, Read, Send
 from tests.simulation.causes import Causes
+from tests.simulation.excuses import Excuse
 
 TopicPartition = tuple[str, int]
 
@@ -116,6 +117,10 @@ class Journal:
     def count(self, what: str, number: int = 1) -> None:
         """Increment a counter of the summary."""
         self.counts[what] += number
+
+    def excuse(self, excuse: Excuse) -> None:
+        """Count an outcome that a check accepts, and would report as a violation without the excuse."""
+        self.counts[excuse.counter] += 1
 
     @property
     def operations(self) -> int:

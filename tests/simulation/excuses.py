@@ -1,0 +1,282 @@
+"""The outcomes that the simulator's checks accept, although a stricter reading of their rule would reject them.
+
+A check calls `journal.excuse(Excuse.NAME)` at the place where it would otherwise have reported a violation. The call only
+counts the use, so it changes neither the schedule nor its digest.
+"""
+
+from enum import Enum, unique
+from typing import NamedTuple
+
+
+class Terms(NamedTuple):
+    """What an excuse accepts, and why. The texts are Markdown, with links relative to this folder."""
+
+    outcome: str
+    stands_for: str
+    """The documented behavior or the injected fault that makes the outcome correct."""
+    can_hide_loss: bool
+    """Whether a check would miss a lost record or offset if it applied the excuse too widely."""
+
+
+@unique
+class Excuse(Enum):
+    """An accepted outcome."""
+
+    DEPOSED_BROKER_READ = Terms(
+        "A deposed broker returns old group offsets, misses records in a lookup by time, or delivers a finished "
+        "record to an earlier share fetch.",
+        "stale reads of an isolated leader ([invariant 3](../../docs/design.md#invariants))",
+        can_hide_loss=True,
+    )
+    RESUMED_EPOCH = Terms(
+        "A broker leads again in the same epoch after a clean stop, even if a start in between never led.",
+        "a [resumed epoch](../../docs/design/cluster.md#epochs)",
+        can_hide_loss=False,
+    )
+    UNCLEAN_ELECTION = Terms(
+        "A topic with unclean elections loses records that were not uploaded, and its replicas differ for a "
+        "while.",
+        "Kafka's `unclean.leader.election.enable`",
+        can_hide_loss=True,
+    )
+    UNKNOWN_OUTCOME = Terms(
+        "A write, commit or acknowledgement without a response takes effect or not.",
+        "an unknown outcome, as in Kafka",
+        can_hide_loss=True,
+    )
+    RETRIED_INIT_FENCED = Terms(
+        "A retried InitProducerId is fenced.",
+        "nothing; only a unit test checks that a new coordinator recognizes the retry",
+        can_hide_loss=False,
+    )
+    UNSAVED_BUCKET_STAMP = Terms(
+        "After a restore of the store, brokers that had all stopped find the bucket newer, if a disk was full, "
+        "failing or slow. The takeover is then accepted.",
+        "a [stamp that no saved view has](../../docs/design/tiering.md#the-bucket-stamp)",
+        can_hide_loss=False,
+    )
+    EARLY_TRANSACTION_TIMEOUT = Terms(
+        "A transaction times out early after a clock jump.",
+        "timeouts on the wall clock, as in Kafka",
+        can_hide_loss=False,
+    )
+    RETRIABLE_ERROR = Terms(
+        "A fetch gets an error about stale metadata. A write or a share fetch gets a retriable error.",
+        "Kafka's retriable errors",
+        can_hide_loss=False,
+    )
+    IMPAIRED_DISK = Terms(
+        "Until the cluster is healthy again, a fetch gets KAFKA_STORAGE_ERROR from a broker whose disk was full, "
+        "failing or slow, or whose log of that topic has a damaged batch.",
+        "the injected disk failures",
+        can_hide_loss=False,
+    )
+    DAMAGED_FILE = Terms(
+        "A fetch gets KAFKA_STORAGE_ERROR after damage to an object of its topic, or to another file that its "
+        "broker needs for the topic.",
+        "damage that is found only by a read",
+        can_hide_loss=False,
+    )
+    BUCKET_OVERDUE = Terms(
+        "A fetch gets KAFKA_STORAGE_ERROR from a broker whose bucket requests first failed 30 s ago, until 30 s "
+        "after their last fault.",
+        "the error that ends a long wait for the bucket",
+        can_hide_loss=False,
+    )
+    OUT_OF_RANGE = Terms(
+        "A fetch is out of range below a requested deletion. It is beyond the log end after its topic was "
+        "recreated, or until the cluster has recovered from a restored store.",
+        "deletions, and [what cannot be detected](../../docs/limitations.md#older-backups-and-clones)",
+        can_hide_loss=True,
+    )
+    DELETED_OBJECT = Terms(
+        "After an object of its partition was deleted, a fetch gets KAFKA_STORAGE_ERROR from a deposed leader, "
+        "for a purged topic or for deleted records.",
+        "a [deposed leader](../../docs/guides/tiering.md#missing-objects)",
+        can_hide_loss=False,
+    )
+    UNCHECKED_ERROR = Terms(
+        "An offset lookup, a write without idempotence or a fetch in a mirror schedule fails with any error.",
+        "nothing; only the records and the recovery are checked",
+        can_hide_loss=False,
+    )
+    INJECTED_EXCEPTION = Terms(
+        "A broker logs an exception with ENOSPC after a full disk, or with EIO after a failed sync.",
+        "the injected disk failures",
+        can_hide_loss=False,
+    )
+    ROLLBACK_ALARM = Terms(
+        "A broker reports its restored volume as old, or its restored log as lost. A leader counts as old, or a "
+        "log is set aside, after a restore of that partition or during the recovery of the store.",
+        "[rollbacks](../../docs/guides/kubernetes-backup.md)",
+        can_hide_loss=True,
+    )
+    INDEPENDENT_COMPACTION = Terms(
+        "Replicas and tiers of a compacted topic have different replaced values, and share groups miss such "
+        "values.",
+        "[independent compaction](../../docs/design/log.md#compaction-and-replicas), as in Kafka",
+        can_hide_loss=True,
+    )
+    RECREATED_TOPIC_OFFSETS = Terms(
+        "Group offsets of a recreated topic are not compared.",
+        "Kafka's commits by topic name",
+        can_hide_loss=True,
+    )
+    INEXACT_LOSS_COUNT = Terms(
+        "A loss count is only within bounds.",
+        "[inexact counts](../../docs/guides/groups.md#lost-and-skipped-records)",
+        can_hide_loss=False,
+    )
+    DAMAGED_BATCH_READ = Terms(
+        "A consumer gets a damaged batch until the repair. A share fetch gets CORRUPT_MESSAGE in a topic whose "
+        "segment was misread.",
+        "[damage on the volume](../../docs/design/log.md#damage-on-the-volume)",
+        can_hide_loss=True,
+    )
+    LATE_ACKNOWLEDGEMENT = Terms(
+        "An acknowledgement gets INVALID_REQUEST after a leader change, or succeeds without a lock if the group "
+        "has finished the record.",
+        "[late acknowledgements](../../docs/guides/share-groups.md#the-life-of-a-job), as in Kafka",
+        can_hide_loss=False,
+    )
+    LOCK_LOST_IN_ELECTION = Terms(
+        "A new leader delivers a locked record again, and does not count the earlier delivery.",
+        "acquisitions that are not stored, as in Kafka",
+        can_hide_loss=False,
+    )
+    LOCK_LOST_IN_UNDELETE = Terms(
+        "A locked record is delivered again after an undelete.",
+        "[locks that are not stored](../../docs/guides/share-groups.md#the-life-of-a-job)",
+        can_hide_loss=False,
+    )
+    INEXACT_DEAD_LETTER = Terms(
+        "A dead letter is repeated, lacks a deleted payload, or is dropped by a reset.",
+        "[dead letters](../../docs/guides/share-groups.md#dead-letters)",
+        can_hide_loss=True,
+    )
+    DEAD_LETTER_DROPPED = Terms(
+        "A truncation or a purge drops the letters that are due.",
+        "[dead letters](../../docs/guides/share-groups.md#dead-letters)",
+        can_hide_loss=True,
+    )
+    POSTPONED_UPLOAD = Terms(
+        "An upload misses its deadline during an election, an open transaction or a backoff.",
+        "[what is uploaded](../../docs/design/tiering.md#what-is-uploaded)",
+        can_hide_loss=False,
+    )
+    UNACKNOWLEDGED_TOMBSTONE = Terms(
+        "A restore to a point lacks a compacted value if an unacknowledged tombstone for its key was sent to that"
+        " partition, and not aborted.",
+        "an unknown outcome, as in Kafka",
+        can_hide_loss=True,
+    )
+    TOPIC_OUTSIDE_TAILS = Terms(
+        "A restore lacks a tail's records in a topic that the schedule deletes or whose uploads it pauses, unless"
+        " the last tail or point covers that topic.",
+        "topics that [tails leave out](../../docs/design/backup.md#tails)",
+        can_hide_loss=True,
+    )
+    OBSOLETE_TAIL_KEPT = Terms(
+        "An obsolete tail stays in the bucket, while a broker defers its deletion after all brokers were down.",
+        "the [wait for a contest](../../docs/design/tiering.md#a-newer-bucket)",
+        can_hide_loss=False,
+    )
+    FLUSH_OMITS_RECORDS = Terms(
+        "A flush omits records whose deletion was requested, and a partition whose uploads were off during the "
+        "flush.",
+        "[what is uploaded](../../docs/design/tiering.md#what-is-uploaded)",
+        can_hide_loss=True,
+    )
+    FLUSH_OMITS_DELETED_TOPIC = Terms(
+        "A flush omits a partition of a deleted topic that was offline during the flush.",
+        "deleted topics, which a flush names but does not wait for",
+        can_hide_loss=True,
+    )
+    FULL_VOLUME_DELETES_COPY = Terms(
+        "A full volume deletes its copy of a damaged object, unless the range is guarded.",
+        "limitation *unchecked objects*",
+        can_hide_loss=True,
+    )
+    OBJECT_NOT_REPAIRED = Terms(
+        "A recovering leader repairs no object, and the manifest of a log that was compacted is not rebuilt.",
+        "the [limits of repairs](../../docs/design/tiering.md#damage-and-repair)",
+        can_hide_loss=True,
+    )
+    MISSING_TOPIC_MANIFEST = Terms(
+        "A restore to a point stalls for a topic that the point names, but whose first topic manifest was not "
+        "stored yet.",
+        "[a topic with records and unknown settings](../../docs/guides/restore.md#missing-objects)",
+        can_hide_loss=True,
+    )
+    LEAVING_BROKERS_CHANGE = Terms(
+        "The leaving brokers change during a suspension, while the store is being recovered.",
+        "the [write-back](../../docs/guides/kubernetes-backup.md#after-a-restore-of-etcd) of the newer "
+        "ClusterState",
+        can_hide_loss=False,
+    )
+    REBALANCE_ROLLED_BACK = Terms(
+        "A Rebalance never ends, because a restore of the store removed it.",
+        "[rollbacks](../../docs/guides/kubernetes-backup.md)",
+        can_hide_loss=False,
+    )
+    STALE_STATUS = Terms(
+        "The status names no failure while the store or every controller is unavailable.",
+        "limitation *stale status*",
+        can_hide_loss=False,
+    )
+    SHORTENED_STATUS_LIST = Terms(
+        "A message that lists only the first few failing partitions counts as naming a coordinator's partition.",
+        "shortened lists in statuses",
+        can_hide_loss=False,
+    )
+    PAGE_EVICTED_AGAIN = Terms(
+        "The event loop reads a page that was evicted right after its load.",
+        "[remaining waits](../../docs/design/log.md#where-the-event-loop-can-still-wait)",
+        can_hide_loss=False,
+    )
+    MIRROR_LACKS_COMPACTED = Terms(
+        "A mirror lacks values or aborted records that its source has compacted.",
+        "[independent compaction](../../docs/design/log.md#compaction-and-replicas)",
+        can_hide_loss=True,
+    )
+    MIRROR_STALLS = Terms(
+        "A mirror stalls because its source changed its history, or deleted records or tombstones.",
+        "the [reasons of a stall](../../docs/guides/migration.md#reasons)",
+        can_hide_loss=True,
+    )
+    FORCED_PROMOTION_REPORT = Terms(
+        "A promotion that is forced during faults reports `not compared`, or a difference that later disappears.",
+        "[differences](../../docs/guides/migration.md#what-is-compared) at the time of the promotion",
+        can_hide_loss=False,
+    )
+    LATE_SOURCE_CHANGE = Terms(
+        "A promotion omits what the source changes around or after its request.",
+        "[differences](../../docs/guides/migration.md#what-is-compared) at the time of the promotion",
+        can_hide_loss=True,
+    )
+    UNFLUSHED_OFFSET = Terms(
+        "A restored group offset is older, if no flush followed its commit.",
+        "[what a restore returns](../../docs/guides/backup.md#what-comes-back)",
+        can_hide_loss=True,
+    )
+    VANISHED_MANIFEST = Terms(
+        "A replica other than the newest leader lacks records that only a vanished manifest named.",
+        "a manifest that the schedule removed after the replica had relied on it",
+        can_hide_loss=True,
+    )
+    CANARY_MISSED_ELECTION = Terms(
+        "A canary fails at an old leader because its last Metadata request failed, and the status names no "
+        "failure.",
+        "a client that has missed an election",
+        can_hide_loss=False,
+    )
+    NO_RESTORE_POINT = Terms(
+        "A copy of the bucket has no restore point, so it is not restored to one.",
+        "a disaster before the first [restore point](../../docs/design/backup.md)",
+        can_hide_loss=True,
+    )
+
+    @property
+    def counter(self) -> str:
+        """The name under which a run counts the uses."""
+        return f"excuse {self.name}"
