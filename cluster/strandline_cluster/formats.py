@@ -34,9 +34,9 @@ FORMAT_11: Final = 11
 FORMAT_VERSION: Final = FORMAT_11
 """The version that this broker announces."""
 
-MIN_FORMAT: Final = FORMAT_10
+MIN_FORMAT: Final = FORMAT_11
 """The format version of the previous release. A broker does not start while a broker of a lower version is running."""
-MIN_RELEASE: Final = "0.7.0"
+MIN_RELEASE: Final = "0.8.0"
 """The previous release, which messages name as the step between an older release and this one."""
 
 

@@ -30,9 +30,7 @@ from strandline_broker.backup.points.lags import BACKLOG
 from strandline_broker.backup.points.messages import Step
 from strandline_broker.backup.tails import part
 from strandline_broker.backup.writer import assembly, carrying, collection, point_schedule
-from strandline_broker.server import registration
 from strandline_cluster.bucket import restore_points
-from strandline_cluster.formats import FORMAT_10
 from strandline_protocol.apis import ApiKey
 from strandline_tiered.formats.keys import parse_tail_key
 from strandline_tiered.formats.restore_point import load_newest_point
@@ -354,30 +352,3 @@ async def test_a_tail_refers_to_no_offsets_that_a_point_deletes_or_that_no_store
         cluster.faulty.plan = None
         await cluster.take_tail()
         assert (await cluster.restore()).offsets == {("t", 0): 2}
-
-
-async def test_a_broker_of_format_10_brings_back_its_forms_and_a_point_that_it_can_read(
-    tmp_path, monkeypatch
-):
-    async with with_tails(tmp_path) as cluster:
-        await cluster.create("lonely", replicas=1)
-        await cluster.commit_offset("lonely", 0)
-        other = next(
-            number for number, broker in cluster.three.brokers.items() if broker is not cluster.writer
-        )
-        await cluster.three.stop(other)
-        monkeypatch.setattr(registration, "FORMAT_VERSION", FORMAT_10)
-        await cluster.three.start(other)
-        await next_point(cluster)
-        await next_point(cluster)
-        await asyncio.sleep(FRESH_S)
-        assert {head.version for head in (await chain_of(cluster)).heads} == {1}
-        assert await stored_groups(cluster) == ({"g"}, set())
-
-        await cluster.write("lonely", b"value")
-        await asyncio.sleep(FRESH_S)
-        await crash_lonely_broker(cluster)
-        await until(lambda: cluster.state.uncovered_count)
-        point = await load_newest_point(cluster.memory, cluster.cluster_id)
-        assert (point.ends, point.lagging, cluster.keys("/pieces/")) == (None, {}, set())
-        assert (await cluster.restore()).values("lonely") == [b"value"]

@@ -371,16 +371,15 @@ async def test_a_new_broker_is_no_gap(tmp_path):
         assert await idle_in(three) == {UNUSED}
 
 
-async def test_an_older_broker_is_a_gap_and_the_file_waits_for_format_11(tmp_path):
+async def test_the_lease_of_a_stopped_outdated_broker_is_a_gap(tmp_path):
     async with trio(tmp_path, brokers=1) as one:
         made, broker = one.made, one.brokers[0]
         await create_topics(made, broker, UNUSED)
         await asyncio.sleep(PERIOD_S + 5)
-        assert made.disk().exists(file.FILE)
+        assert broker.clients.observation.gap_ms < broker.clock.now_ms() - 1000
         older = BrokerLease(1, "", 1, {}, format_version=FORMAT_10, cluster="test").to_object()
         await made.store.create(LEASE, older)
-        await until(lambda: not made.disk().exists(file.FILE))
-        assert broker.clients.observation.gap_ms >= broker.clock.now_ms() - 1000
+        await until(lambda: broker.clients.observation.gap_ms >= broker.clock.now_ms() - 1000)
 
 
 async def test_a_clock_that_jumps_forward_is_a_gap(tmp_path):

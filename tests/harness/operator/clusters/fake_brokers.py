@@ -41,7 +41,7 @@ HANDOVER_MS = 2_000
 # How long the pods of a dead node look ready.
 NODE_GRACE_MS = 40_000
 # Brokers with these images announce format 9, and do not start with a setting of tails.
-OLD_IMAGE = "example.org/strandline:0.7.0"
+OLD_IMAGE = "example.org/strandline:0.8.0"
 
 
 @dataclass
