@@ -7,8 +7,6 @@ events: it creates PartitionSets of ten partitions and then changes their ISRs, 
 CPU time is the sum of kube-apiserver and etcd.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

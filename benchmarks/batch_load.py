@@ -7,8 +7,6 @@ were encoded in advance, one per request, with the sizes that librdkafka produce
 - With keys, each partition gets its share of these records, and the batches for one leader are sent together.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import selectors

@@ -5,8 +5,6 @@ broker serves the topic. For the restore, that is `tier restore` and the start o
 running broker. The exit status is 1 if the median speed of the copy is below half of the restore's.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import shutil

@@ -7,8 +7,6 @@ With tails, the partitions take turns, so that every broker has new records for 
 whole cycle of restore points, after two flushes have given the next point something to delete.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

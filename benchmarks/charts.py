@@ -1,7 +1,5 @@
 """Draws grouped bar charts as SVG. The output is deterministic and readable on light and dark backgrounds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from xml.sax.saxutils import escape
 

@@ -7,8 +7,6 @@ thread. Compiled code cannot be patched, so the cost of a record's notes is meas
 includes the overhead of a call from Python, and is therefore an upper limit. The exit status is 1 if a target is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

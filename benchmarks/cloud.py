@@ -4,8 +4,6 @@
 production configuration during the background work for its bucket.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import itertools

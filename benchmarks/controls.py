@@ -3,8 +3,6 @@
 The controls for the CPU per gigabyte run in a thread on a loopback connection, and count only that thread's CPU time.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import tempfile

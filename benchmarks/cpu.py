@@ -1,7 +1,5 @@
 """Measures the CPU time (user and system) that brokers use during a block of code."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager

@@ -3,8 +3,6 @@
 It needs root and `perf`. Sampling costs CPU, so an experiment must not measure anything else in the same block.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import Counter

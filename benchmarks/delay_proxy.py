@@ -3,8 +3,6 @@
 The proxy listens on the broker's port of a second loopback address, which the broker must advertise.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import subprocess

@@ -1,7 +1,5 @@
 """Runs three brokers as the manual recommends them: with TLS, and each on a cloud volume, which is simulated."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 from collections.abc import Iterator, Mapping, Sequence

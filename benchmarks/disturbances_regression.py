@@ -6,8 +6,6 @@ every run of the installed product is slower than every run of the commit. If th
 70 still looks worse after four pairs. Few pairs can miss a regression that is no larger than the noise.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import statistics

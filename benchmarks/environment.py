@@ -1,7 +1,5 @@
 """Describes the machine and the code of a run, and rejects a directory that is unsuitable for measuring."""
 
-from __future__ import annotations
-
 import datetime
 import filecmp
 import os

@@ -1,7 +1,5 @@
 """The description of an experiment, and the environment in which the runner executes it."""
 
-from __future__ import annotations
-
 import math
 import os
 import statistics

@@ -1,7 +1,5 @@
 """Compares `strandline.read` with a confluent-kafka loop, and measures exports. It prints the method too."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

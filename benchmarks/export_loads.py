@@ -1,7 +1,5 @@
 """The loads of `benchmarks.export`, and the program that reads one: `python -m benchmarks.export_loads --help`."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """The Avro and Protobuf loads of `benchmarks.export`. The loop decodes them with Confluent's deserializers."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ A JVM that still compiles, or whose threads wait for a processor, is slower than
 from such a run would favor Strandline, so it is left out. It stays if Kafka beats either sync mode in spite of that.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from dataclasses import replace

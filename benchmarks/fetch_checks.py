@@ -4,8 +4,6 @@ kcat reads the same cached records twice in each round: under its own name, for 
 under the name of Java's consumer, which verifies batches itself. The table has the broker's CPU for both.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from functools import partial

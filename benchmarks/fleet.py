@@ -4,8 +4,6 @@ The brokers hold their Leases from the beginning, while the topics are created. 
 lists and watches, without the elections of a restart. Times depend on the machine; requests and bytes do not.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import multiprocessing

@@ -4,8 +4,6 @@ The clusters run at the same time, and take turns at loads of Java clients with 
 needs root and `perf`.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

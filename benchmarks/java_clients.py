@@ -1,7 +1,5 @@
 """Drives the Java programs in `benchmarks/kafka`, which respond to each input line with one output line."""
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 from collections.abc import Iterator

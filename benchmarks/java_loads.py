@@ -1,7 +1,5 @@
 """The loads that Java clients put on a cluster of three brokers."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from benchmarks.java_clients import Shape

@@ -6,8 +6,6 @@ those of all rounds together, and the other figures are medians. The records are
 sync. Before the first round, Kafka gets tiny batches for two minutes, and every cluster gets two unmeasured turns.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import os

@@ -5,8 +5,6 @@ Three brokers run, and one of them leads all partitions of the load. A librdkafk
 the idle leader on a core that it shares with four busy processes.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics

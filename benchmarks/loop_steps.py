@@ -7,8 +7,6 @@ Leases, so no records flow. A step is one iteration of the event loop, and its l
 thread, including any garbage collection in it. The exit status is 1 if a step is longer than the target.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -9,8 +9,6 @@ Unlike the experiment `old-cluster` of `benchmarks.run`, it runs the application
     failover   The experiment `failover` of `benchmarks.run`, on the old cluster.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import tempfile

@@ -9,8 +9,6 @@ The text is in `benchmarks/templates`, with these placeholders. A value that is 
     {large_brokers}            a figure of `benchmarks.sizing`, or a text of `_statements`
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from pathlib import Path

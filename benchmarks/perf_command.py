@@ -5,8 +5,6 @@ Both send the same rate to the same broker at the same time, each to a topic of 
 A proxy delays the broker's responses. In the first case, the broker is also paused with SIGSTOP.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -4,8 +4,6 @@ A machine drifts by several per cent within a minute, and so do two starts of th
 run at the same time and take turns at short loads, and both are started several times.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

@@ -1,7 +1,5 @@
 """Formats measured values as Markdown."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Mapping
 from decimal import Decimal

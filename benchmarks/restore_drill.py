@@ -5,8 +5,6 @@ them to another prefix, so every byte passes through its process. The bucket is 
 `tests.real.servers.with_server s3`, or else in a directory. The exit status is 1 if the memory grows with the bytes.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

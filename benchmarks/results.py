@@ -1,7 +1,5 @@
 """The results file, `benchmarks/results.json`: the latest values of each column, with the run that produced them."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass
 from pathlib import Path

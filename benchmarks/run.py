@@ -4,8 +4,6 @@ The suite `page` is recorded in benchmarks/results.json, each column as soon as 
 --system repeat a part of it.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import shlex

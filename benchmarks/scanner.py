@@ -1,7 +1,5 @@
 """Prints the CPU time per record that each form of the scanner needs for validation: `python -m benchmarks.scanner`."""
 
-from __future__ import annotations
-
 import statistics
 import time
 import timeit

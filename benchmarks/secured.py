@@ -3,8 +3,6 @@
 Topics are created over a separate plaintext listener, whose clients are super users.
 """
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Reads batches from a broker's segment files, to verify that a load had the intended batch size."""
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 from typing import NamedTuple

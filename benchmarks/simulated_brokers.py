@@ -5,8 +5,6 @@ Every broker has a real `LeaseKeeper` with connections of its own. `REAL_VIEWS` 
 and the watches run in separate processes, so that draining the watches delays no renewal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

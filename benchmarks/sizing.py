@@ -1,7 +1,5 @@
 """Works out the example clusters of the sizing guide from measured values, by the steps of that guide."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 

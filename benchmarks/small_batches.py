@@ -8,8 +8,6 @@ Strandline's code runs in this process, so the start of the cleaner's child does
 Only its threads that load and clean count, without the JVM's compiler and collector. Kafka has no separate verification.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

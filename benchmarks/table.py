@@ -1,7 +1,5 @@
 """Measures a Table's writer against `strandline export`, and its commits. It prints the method too."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

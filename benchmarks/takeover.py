@@ -5,8 +5,6 @@ bucket, and is told to give that data up (docs/design/tiering.md#a-newer-bucket)
 would return the other cluster's tails. Each request to the bucket takes 20 to 200 ms.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

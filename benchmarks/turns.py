@@ -4,8 +4,6 @@ A *turn* is one load on one cluster, while the other clusters are idle. A *round
 only seconds, so a drift in the machine's speed affects all clusters of a round alike.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import statistics

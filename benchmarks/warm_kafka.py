@@ -4,8 +4,6 @@ The warm-up does not prove that Kafka is warm, because a JVM compiles again when
 therefore records the *JIT share* of its own loads: the CPU of the compiler threads, relative to the brokers' other CPU.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -9,8 +9,6 @@ The kernel counts the bytes of each socket in both directions, and `ss` reads th
 more records into each request, which lowers the overhead.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -4,8 +4,6 @@ The pages are written to read well on a Git host. Zensical needs three things th
 a navigation tree, absolute URLs for files outside docs/, and four-space indentation in lists.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

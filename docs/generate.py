@@ -1,7 +1,5 @@
 """Writes docs/reference and the benchmark results (`make docs`). `make lint` fails if one of them is out of date."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -3,8 +3,6 @@
 Each fault lasts for a `with` block. The API server must run on this machine, because the webhook listens on loopback.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import socket

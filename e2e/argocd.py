@@ -1,7 +1,5 @@
 """Argo CD, the Git repository that it syncs, and the copy of manifests/gitops in that repository."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Creates the bucket E2E_S3_BUCKET if it is missing. Run `python -m e2e.bucket` where E2E_S3_ENDPOINT is reachable."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -1,7 +1,5 @@
 """Clusters with a bucket, and records whose bytes can be recomputed for comparison."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -4,8 +4,6 @@ The tests run only with `-m e2e`. They disrupt the same Cluster in turn, and eac
 measurements are printed at the end and saved for the documentation.
 """
 
-from __future__ import annotations
-
 import os
 import time
 import warnings

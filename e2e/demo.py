@@ -1,7 +1,5 @@
 """The Cluster under test: its brokers' locations, its partition leaders, and its addresses for external clients."""
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 from collections import Counter

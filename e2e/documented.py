@@ -4,8 +4,6 @@ A tested block is the `console` block after `<!-- tested: NAME -->`. The guides 
 A sample is a `yaml` block. Tests can read only what BLOCKS and SAMPLES list, so a unit test notices if a guide loses one.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

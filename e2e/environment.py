@@ -24,8 +24,6 @@ E2E_KEEP              not empty: leave everything running at the end
 KUBECTL, HELM         programs, if they are not on the PATH
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

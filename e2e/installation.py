@@ -1,7 +1,5 @@
 """Installs the operator and the examples as docs/guides/install.md describes, and uninstalls them."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Builds Java programs with their own runtime, for the `/data` directory of a client pod."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

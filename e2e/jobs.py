@@ -1,7 +1,5 @@
 """Numbered records that a consumer group and a share group both read."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Administers the cluster under test by calling kubectl and helm as users do, and reads objects through the API."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tarfile

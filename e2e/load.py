@@ -4,8 +4,6 @@ The producers are idempotent and use `acks=all`. The history and its checker com
 delivery, a stuck client or any violation in the history fails the test.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Collects the durations that a run measures, prints them at its end, and saves them as JSON."""
 
-from __future__ import annotations
-
 import json
 import os
 from dataclasses import asdict, dataclass

@@ -4,8 +4,6 @@ The adapter listens on loopback in the test's process, so the API server must ru
 authenticate its callers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import ssl

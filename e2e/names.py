@@ -1,7 +1,5 @@
 """Names of the operator's namespace and Deployment."""
 
-from __future__ import annotations
-
 SYSTEM = "strandline-system"
 DEPLOYMENT = "strandline-operator"
 # The tests delete these namespaces. The last four are those of the docs and examples.

@@ -1,7 +1,5 @@
 """The operator's pods: which one is active, and what they report."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from e2e.kube import Kube, wait_for

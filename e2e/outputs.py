@@ -6,8 +6,6 @@ Each generated part is between `<!-- printed: NAME -->` and `<!-- end -->`. The 
 namespace, `shop`, which is deleted at the end.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Creates the production cluster of the installation guide, and a tenant's application pod."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import uuid

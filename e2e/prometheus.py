@@ -3,8 +3,6 @@
 Like the chart's PodMonitors, it scrapes the pods that are running. This machine must be able to reach their addresses.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

@@ -3,8 +3,6 @@
 It is an API server without nodes. The operator and the restore pod's command run as processes of this machine.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

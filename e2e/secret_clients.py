@@ -1,7 +1,5 @@
 """Runs `client/secret_client.py` in the client pod, with copies of Secrets."""
 
-from __future__ import annotations
-
 import base64
 import json
 import tempfile

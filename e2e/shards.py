@@ -4,8 +4,6 @@ E2E_SHARD names a shard or a single module. A test that is skipped then fails, u
 `python -m e2e.shards` prints the selected modules, so that a script can prepare only what they need.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The applications of a shop, which keep running while a test undoes a mistake."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A producer in the tenant's client pod that writes to some topics all the time, and its acknowledged records."""
 
-from __future__ import annotations
-
 import json
 import threading
 import uuid

@@ -4,8 +4,6 @@ The brokers have a CPU limit, so that one machine can saturate them. The test lo
 windows. Its metric and its target are those of the example.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Any

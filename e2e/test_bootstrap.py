@@ -1,7 +1,5 @@
 """The same manifests bring a lost cluster back from its bucket, and give staging a copy of a running one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

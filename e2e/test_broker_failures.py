@@ -6,8 +6,6 @@ consumers read. Its volume is a small simulated device.
     E2E_INCOMPATIBLE_IMAGE   an image of version 0.4.0, which must reject the volumes
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -3,8 +3,6 @@
 A ledger records what the applications had committed at a time. They then write more, and both topics are purged.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Planned changes: broker restarts under load, and the deletion of a Topic and of a Cluster."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`strandline console --cluster-name` reads Users, tenants and Rebalances from Kubernetes."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

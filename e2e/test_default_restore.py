@@ -5,8 +5,6 @@ under load, and its suspension. An idle cluster of the previous release shows on
 it runs meanwhile, and is judged last.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

@@ -1,7 +1,5 @@
 """A Cluster that has only `tiering` is closed: clients need the Secret of its administrator or of a User."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from pathlib import Path

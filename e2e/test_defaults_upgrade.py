@@ -9,8 +9,6 @@ Each has a client that writes and reads throughout, with a copy of its Secret. T
 docs/guides/upgrade.md. The tests share one upgrade of the operator, and run in this order.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The CronJob of restore-drill.yaml passes twice under the restricted pod standard, and leaves nothing in the bucket."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

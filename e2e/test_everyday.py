@@ -3,8 +3,6 @@
 The tests share the Cluster and the Topic's records.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """After each kind of broker failure, its partitions must accept writes again soon and lose no acknowledged record."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The operator's TLSRoutes lead a client to every broker through one port of haproxy, while the Cluster grows."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

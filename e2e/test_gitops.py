@@ -3,8 +3,6 @@
 The tests are the steps of one story, and each begins where the one before has ended.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

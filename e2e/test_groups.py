@@ -1,7 +1,5 @@
 """Share groups and KIP-848 consumer groups keep their progress when every broker's pod is replaced."""
 
-from __future__ import annotations
-
 import pytest
 
 from e2e.demo import READY_S, Demo

@@ -1,7 +1,5 @@
 """After an install with Helm and two YAML files, ordinary Kafka clients write real data and read it back unchanged."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import subprocess

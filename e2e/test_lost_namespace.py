@@ -7,8 +7,6 @@ a broker may acknowledge records until it exits. A client's loss therefore ends 
 The tests judge one shared disaster.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import random

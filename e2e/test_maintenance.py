@@ -7,8 +7,6 @@
 Each step is a test, so `-k` selects steps. They share the Cluster and its applications.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A Mirror keeps a standby Cluster up to date. The source is lost, and a forced promotion reports what it gave up."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -3,8 +3,6 @@
 Each mistake is made on a running Cluster. A condition must name the cause, and the other brokers must keep serving.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The production manifest keeps its three brokers in three zones while every node is replaced."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The test replaces the CRDs and the operator, so it runs before the tests that share an installation.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Brokers and clients are unaffected while the operator or the API server is unavailable."""
 
-from __future__ import annotations
-
 import os
 import time
 

@@ -4,8 +4,6 @@ The tests check what waits for what, and what the status says. They set no limit
 applications, and `-k` selects any of them. To save time, the last two leave a fourth broker and an update behind.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

@@ -4,8 +4,6 @@ The tests share a Cluster, which has ten Topics at first and 300 for the last te
 the status, so that a missing condition cannot hide an outage.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

@@ -1,7 +1,5 @@
 """An application keeps its password and its mechanism through a restore, and Users obtain no other Secret."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

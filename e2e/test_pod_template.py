@@ -1,7 +1,5 @@
 """A running Cluster gets a sidecar and racks: the sidecar reaches its broker, and consumers read within their zone."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The tests share the Cluster, and run in this order. They take about three lifetimes of a certificate.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

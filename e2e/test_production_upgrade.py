@@ -4,8 +4,6 @@ The steps are those of docs/guides/upgrade.md.
 The tests share the Cluster, and run in this order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """After a Cluster, its volumes and its state are deleted, a restore from the bucket has the same records and offsets."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

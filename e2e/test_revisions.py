@@ -3,8 +3,6 @@
 The test watches the stored objects, because not every test cluster enforces NetworkPolicies.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

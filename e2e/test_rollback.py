@@ -6,8 +6,6 @@ After each backup, a leader fails over, a topic is created, a retention is raise
 must survive. Each test also runs alone, such as with `-k "test_rollback and velero"`.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

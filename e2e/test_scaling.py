@@ -1,7 +1,5 @@
 """`kubectl scale` from three brokers to five and back under load loses no record and barely disrupts clients."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 

@@ -6,8 +6,6 @@ clients and run in this order. The renewal takes ten minutes, the shortest token
 Other modules run during that time, so the clients outlive this module.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import subprocess

@@ -6,8 +6,6 @@
 The tests judge one shared run. `python -m e2e.soak` summarizes and plots its recording.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A Cluster is suspended and woken with open transactions and a share group. Nothing is lost, and no alert fires."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A Table catches up after its pod is deleted and after a leader is killed, and has each acknowledged record once."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import importlib.util

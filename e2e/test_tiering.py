@@ -1,7 +1,5 @@
 """With a bucket, sealed segments are offloaded, volumes stay small, and a new consumer reads every byte back."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

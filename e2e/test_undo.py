@@ -1,7 +1,5 @@
 """docs/guides/undo.md brings back one topic beside a running cluster, and then the cluster from an emptied bucket."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -3,8 +3,6 @@
 The tests replace the CRDs and the operator, so they run before the tests that share an installation.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """Transactional producers for the end-to-end tests, and a reader that shows which records were committed."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import threading

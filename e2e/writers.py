@@ -3,8 +3,6 @@
 The clients of `e2e.load` refresh their metadata every two seconds. That would hide a broker which fails to redirect them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

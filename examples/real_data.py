@@ -15,8 +15,6 @@ size of the index, because the readers compare with a second pass over the sourc
 The exit status is 0 if everything is equal, 1 after a difference or an error, and 2 for missing data or wrong usage.
 """
 
-from __future__ import annotations
-
 import argparse
 import bz2
 import gzip

@@ -1,7 +1,5 @@
 """Settings that apply to every tier."""
 
-from __future__ import annotations
-
 import gc
 import os
 import socket

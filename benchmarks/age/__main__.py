@@ -1,7 +1,5 @@
 """Runs one measurement, and prints its result. `start` needs root."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import tempfile

@@ -3,8 +3,6 @@
 A tiny segment size first gives each record a segment, which does not count as small. Raising the size starts the work.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from pathlib import Path

@@ -4,8 +4,6 @@ The package's docstring lists these things. The second part of the output shows 
 All figures are CPU time in this process, with the files in the page cache.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

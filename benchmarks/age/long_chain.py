@@ -4,8 +4,6 @@ The bucket is a directory. Each chain has an hour of tails of 1,000 partitions, 
 The measurement needs Linux and 25 GB of disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

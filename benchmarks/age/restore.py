@@ -1,7 +1,5 @@
 """Times `strandline tier restore` of many small objects in a simulated S3, and optionally of a chain of tails."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

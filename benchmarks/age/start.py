@@ -3,8 +3,6 @@
 The segments are written as files, because a broker would need hours to seal that many.
 """
 
-from __future__ import annotations
-
 import struct
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Adds a restore point and a chain of tails to the bucket that `restore` measures, as three brokers would store them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tests.harness.tiered.bucket_support import OFFSETS, OLD, ORDERS, WRITTEN_MS, put_topic

@@ -5,8 +5,6 @@ peer. The commands run with PYTHONUNBUFFERED, as in the image, and with cached b
 A run fails if a command or a peer has a wrong result.
 """
 
-from __future__ import annotations
-
 import argparse
 import fnmatch
 import json

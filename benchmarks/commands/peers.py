@@ -4,8 +4,6 @@ They check less than the commands do, and have no limits on hostile data. Each i
 start counts too.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import sys

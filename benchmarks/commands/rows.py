@@ -14,8 +14,6 @@ A command and its peer are lines for bash, with these variables:
 and shows what Python and confluent-kafka cost by themselves.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The data of the benchmark. A *shape* is a format of the records, and is derived from `export_loads.order`."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The bystander: an idempotent librdkafka producer and a consumer, which time each record of one partition."""
 
-from __future__ import annotations
-
 import ctypes
 import struct
 import threading

@@ -1,7 +1,5 @@
 """The producers and consumers that disturb a broker. They all use one topic."""
 
-from __future__ import annotations
-
 import ctypes
 import itertools
 import random

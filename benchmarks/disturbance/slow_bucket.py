@@ -3,8 +3,6 @@
 The tests' S3 server, moto, would need more CPU than the broker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 import ctypes

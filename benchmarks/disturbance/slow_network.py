@@ -4,8 +4,6 @@ In a new network namespace, a route leads the packets into a TUN device, and a c
 a delay. A proxy would miss the traffic between brokers, and many kernels lack netem.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os

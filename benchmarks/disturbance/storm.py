@@ -3,8 +3,6 @@
 One process stands for all clients, so it prepares each ClientHello in advance and does not verify the certificate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

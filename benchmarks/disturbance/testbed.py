@@ -1,7 +1,5 @@
 """Prepares a cluster for a disturbance, and measures the bystander before and during it."""
 
-from __future__ import annotations
-
 import os
 import random
 import secrets

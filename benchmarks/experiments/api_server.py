@@ -1,7 +1,5 @@
 """The load that a cluster of the supported size puts on the Kubernetes API server. `benchmarks.fleet` has the phases."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Latency, CPU and device requests of three brokers with TLS, each on a simulated cloud volume."""
 
-from __future__ import annotations
-
 import os
 import statistics
 import threading

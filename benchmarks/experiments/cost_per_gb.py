@@ -1,7 +1,5 @@
 """The CPU per GB of a leader, a follower and a consumer's reads, with TLS, by client library and compression."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple

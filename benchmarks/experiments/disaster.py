@@ -1,7 +1,5 @@
 """The time that a cluster with tails loses when only its bucket survives. `tests/crash/tail_run.py` has the steps."""
 
-from __future__ import annotations
-
 import random
 import statistics
 

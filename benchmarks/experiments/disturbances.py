@@ -6,8 +6,6 @@ method says otherwise, there is one broker without TLS. The *slow volume* is a s
 Kafka warms up only briefly, so a Kafka that has run for hours does better where CPU is the limit.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import ExitStack

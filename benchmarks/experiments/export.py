@@ -1,7 +1,5 @@
 """The cost of reading a topic as Arrow and of exporting it. `python -m benchmarks.export` records it."""
 
-from __future__ import annotations
-
 from benchmarks.experiment import Experiment, Row
 
 PARTITIONS = 4

@@ -1,7 +1,5 @@
 """The time without service after a leader crashes or hangs, and during a rolling restart."""
 
-from __future__ import annotations
-
 import signal
 import statistics
 import time

@@ -3,8 +3,6 @@
 `tests/real/old_cluster` builds the clusters, and `tests/crash/pause_probes.py` has the clients.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

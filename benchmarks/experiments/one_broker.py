@@ -1,7 +1,5 @@
 """CPU, throughput, latency and memory of a single broker."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from pathlib import Path

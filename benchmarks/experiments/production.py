@@ -1,7 +1,5 @@
 """A Cluster with a bucket and the default settings: the latency of applications, and the highest throughput."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.real.children import wait_until

@@ -1,7 +1,5 @@
 """What restore points cost with 1,000 active partitions: the delay of commits, and requests to the bucket."""
 
-from __future__ import annotations
-
 import statistics
 import threading
 import time

@@ -1,7 +1,5 @@
 """The CPU of both sync modes and of Kafka, from clusters that run at the same time (see `benchmarks.turns`)."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Throughput, CPU and latency with records of 100 bytes, with and without keys."""
 
-from __future__ import annotations
-
 import math
 import os
 import time

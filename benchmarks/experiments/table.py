@@ -1,7 +1,5 @@
 """The cost of writing a topic to an Iceberg table. `python -m benchmarks.table` records it."""
 
-from __future__ import annotations
-
 from benchmarks.experiment import Experiment, Row
 
 RECORDS = 100_000

@@ -4,8 +4,6 @@ Periodic work is measured for whole cycles, which begin and end while the bucket
 the same work, whether a version does it in a burst or spreads it.
 """
 
-from __future__ import annotations
-
 import time
 from typing import NamedTuple
 

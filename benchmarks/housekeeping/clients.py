@@ -1,7 +1,5 @@
 """The two loads: Java applications for the latency of a cluster, and a probe for the event loop of a single broker."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

@@ -1,7 +1,5 @@
 """Measures one case of background work on a new cluster, and describes the table of results."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import statistics

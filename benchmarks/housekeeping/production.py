@@ -1,7 +1,5 @@
 """Runs brokers with the defaults of a Cluster with a bucket, on simulated volumes and a simulated S3."""
 
-from __future__ import annotations
-
 import secrets
 import urllib.request
 from collections.abc import Iterator, Mapping

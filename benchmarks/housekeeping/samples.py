@@ -1,7 +1,5 @@
 """The latencies of the clients' operations."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

@@ -11,8 +11,6 @@ The result with tails has all operations. The control has those that were due in
 outlasts a tail, such as a larger heap. Compare with the case `points` to find that.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import time

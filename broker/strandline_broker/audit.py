@@ -17,8 +17,6 @@ The broker writes one JSON line for each of three kinds of events:
   which quote client input. `LogFormatter` prevents that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -3,8 +3,6 @@
 See docs/design/backup.md#tails.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 SPARE_GROUPS = 1_000

@@ -16,8 +16,6 @@ through a `RateLimitedLog`.
 `docs/reference/limits.md` lists the limits. The `net` package enforces those on connections and incoming bytes.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import Counter

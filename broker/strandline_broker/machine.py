@@ -30,8 +30,6 @@ Transactions use two more fields of `Effects`:
   and retries until every leader has confirmed its marker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, Protocol

@@ -16,8 +16,6 @@ The registry is in memory. A component reports a problem again after a restart, 
 Topic's status. Use the registry only on the event loop's thread.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from enum import StrEnum

@@ -15,8 +15,6 @@ free descriptor, the broker can neither start a new log segment nor save the clu
 reserved, and client connections and log files share the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

@@ -14,8 +14,6 @@ One event loop serves all clients, so it must never wait for the disk. `DiskThre
 blocking calls instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """The formats and the sources of records that `strandline export` and `strandline.read` offer. They need no pyarrow."""
 
-from __future__ import annotations
-
 import functools
 from typing import TYPE_CHECKING, Final
 from uuid import UUID

@@ -4,8 +4,6 @@ Each command's module is imported on first use, so that `strandline broker` does
 `strandline dev`. Exit codes: 0 for success, 1 for a failure with a message on standard error, 2 for a usage error.
 """
 
-from __future__ import annotations
-
 import importlib
 from typing import Any
 

@@ -7,8 +7,6 @@ and name are for scripts, and `print_object` prints them for every command. A ty
         print_table(columns, rows)
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterable, Sequence

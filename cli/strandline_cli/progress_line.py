@@ -1,7 +1,5 @@
 """A line on standard error that shows the progress of a long command, only on a terminal."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

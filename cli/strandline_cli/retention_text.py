@@ -5,8 +5,6 @@ reads it as about 10 minutes. Commands therefore repeat each limit in words (`re
 records that a change would delete (`describe_loss`). This module only builds the sentences, and does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

@@ -7,8 +7,6 @@ A `TopicChange` has *hazards*: the ways in which it deletes records or separates
 `client.admin.loss_counts` reads what the brokers hold, and `commands.loss_warnings` prints the resulting `Loss` values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto

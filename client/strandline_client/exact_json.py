@@ -8,8 +8,6 @@ That is several times slower than orjson. Most records have ordinary numbers, so
 orjson parse a text, and accept the result if orjson writes the same text back.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from typing import Any, NoReturn

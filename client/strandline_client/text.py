@@ -4,8 +4,6 @@ Names, messages and records may contain control characters, which a terminal wou
 `\x1b`. JSON and YAML use their own escapes, so the values are preserved.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterable, Sequence

@@ -10,8 +10,6 @@ The cluster's format version is never below `MIN_FORMAT`, so raising that consta
 permanently, and they are then deleted. The earlier constants only describe stored data, such as a stopped broker's Lease.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 FORMAT_2: Final = 2

@@ -4,8 +4,6 @@ Each option is described once. The index has the *common* options, which many pa
 options that its subcommands share.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The Kafka compatibility pages, generated from the API table and the docstrings of the handler modules."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 A limit that is a setting has no row, because the page of settings lists it.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from docs.generators.markdown import page, table

@@ -1,7 +1,5 @@
 """The pages of metrics and alerts, generated from the metric tables and the chart's alert rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, Final

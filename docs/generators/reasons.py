@@ -1,7 +1,5 @@
 """The page of the reasons in a status, generated from the members of `Reason` and their docstrings."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 from collections.abc import Iterable

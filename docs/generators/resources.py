@@ -1,7 +1,5 @@
 """The reference of the custom resources, generated from the schemas in crds/."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

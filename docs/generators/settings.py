@@ -1,7 +1,5 @@
 """The pages of broker settings, topic settings and chart values."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import Field, fields

@@ -15,8 +15,6 @@ offsets GROUP TOPIC    returns the offsets that a group has committed in a topic
 reconnect              connects to every broker again and again until the file /data/stop exists
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import socket

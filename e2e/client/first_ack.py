@@ -6,8 +6,6 @@ Start it before the cluster exists. It prints `waiting`, then `acknowledged PART
 exit status is 1 after ten minutes without an acknowledgement.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 import time

@@ -10,8 +10,6 @@ in its last line.
 The token and the brokers' CA certificate are in `/var/run/kafka`. The group has the same name as the topic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

@@ -10,8 +10,6 @@
 A folder that has only `bootstrap.servers` stands for an open listener.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

@@ -5,8 +5,6 @@
 It prints `acknowledged PARTITION VALUE` or `failed ERROR` for each record. All values differ.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

@@ -5,8 +5,6 @@
 The result of a failed operation is the name of Kafka's error. The token and the brokers' CA are in `/var/run/kafka`.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -17,8 +17,6 @@ Each outcome is one line. All values differ, and end with the time at which the 
 NUMBER counts the rounds. For a commit, it is the sum of the group's offsets in all partitions.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

@@ -4,8 +4,6 @@
 `check` and `down` run before the virtual environment exists, so they import only the standard library.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 

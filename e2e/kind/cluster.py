@@ -3,8 +3,6 @@
 Every program gets the cluster's own kubeconfig file, so the user's contexts are never read or changed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -4,8 +4,6 @@ Docker Desktop runs containers in a virtual machine, so the host cannot reach th
 ports of 127.0.0.1 to fixed node ports. Kubernetes assigns node ports up to 30085 last, so other Services do not take them.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 from dataclasses import dataclass

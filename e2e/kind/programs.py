@@ -1,7 +1,5 @@
 """Runs external programs and prints progress."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """`make kind`: a tiered Cluster on one kind node, checked with a record from the host. Every step can be repeated."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import shlex

@@ -1,7 +1,5 @@
 """`make e2e-kind`: the end-to-end tests on a kind cluster of their own, with the S3 server of `make kind`."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

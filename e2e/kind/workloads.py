@@ -1,7 +1,5 @@
 """Applies manifests/examples/minio to a kind cluster, and waits for pods."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -4,8 +4,6 @@ The clients append to a file in the pod, because a stream from `kubectl exec` wo
 Times are Unix times. The lab's pods share the clock of this machine.
 """
 
-from __future__ import annotations
-
 import bisect
 import json
 import shlex

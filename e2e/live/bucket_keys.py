@@ -1,7 +1,5 @@
 """Keys of the lab's S3 server that a test can revoke."""
 
-from __future__ import annotations
-
 import secrets
 
 from e2e.environment import Hooks

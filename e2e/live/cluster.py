@@ -5,8 +5,6 @@ DNS caches names for 30 s. When a broker's pod is deleted, its name is cached af
 for as long as possible.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Routine operations, each as fast as Kubernetes and the operator permit. They can be repeated in any order."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -3,8 +3,6 @@
 The Cluster is suspended meanwhile. It does not get that cluster's topics, so the old offsets belong to unknown topic ids.
 """
 
-from __future__ import annotations
-
 import os
 import uuid
 from pathlib import Path

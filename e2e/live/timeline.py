@@ -1,7 +1,5 @@
 """Records every change of the Cluster's conditions and problems, and every Event of Strandline's objects."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -1,7 +1,5 @@
 """Summarize and plot a recording of the soak test."""
 
-from __future__ import annotations
-
 import argparse
 import importlib.util
 import sys

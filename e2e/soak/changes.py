@@ -1,7 +1,5 @@
 """Notes every Event, restore point and announced tail, and every change of a container or of a resource's conditions."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Iterator

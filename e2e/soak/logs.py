@@ -1,7 +1,5 @@
 """Copies the pods' logs and the clients' output from the lab's disk, and notes their warnings and errors."""
 
-from __future__ import annotations
-
 import re
 from datetime import datetime
 from pathlib import Path

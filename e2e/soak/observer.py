@@ -1,7 +1,5 @@
 """Takes the measurements of a run on schedule, and records the failure of a measurement as a gap."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """Defines the panels of the plots and the summary, and computes their curves from a recording."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Draws a recording as PNG files. This is the only module that needs matplotlib."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path

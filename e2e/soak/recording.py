@@ -9,8 +9,6 @@
 Times are Unix times. A failed measurement has a note and no sample.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import time

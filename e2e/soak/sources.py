@@ -4,8 +4,6 @@ The lab's nodes, volumes and bucket are directories of this machine. Reading the
 or a listing of the bucket, which would compete with the brokers for the cores.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -4,8 +4,6 @@
 The syncs represent the brokers' volumes only if the folder is on the lab's disk.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

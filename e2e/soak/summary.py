@@ -1,7 +1,5 @@
 """Prints a recording's latencies, trends, spikes and notes. A dash stands for an unknown value."""
 
-from __future__ import annotations
-
 import re
 import statistics
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Translates the arguments of `read` as `strandline export` translates its options. Wrong arguments raise ValueError."""
 
-from __future__ import annotations
-
 import operator
 import os
 import time

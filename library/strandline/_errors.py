@@ -1,7 +1,5 @@
 """The public exceptions, and the one place that translates the internal ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

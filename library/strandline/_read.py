@@ -1,7 +1,5 @@
 """`read`. It imports the implementation on its first call, so that importing the package is quick."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta

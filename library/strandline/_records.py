@@ -1,7 +1,5 @@
 """The result of `read`."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Generator
 from contextlib import closing

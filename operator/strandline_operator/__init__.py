@@ -1,7 +1,5 @@
 """Kopf handlers, the controller and Kubernetes manifests."""
 
-from __future__ import annotations
-
 import sys
 
 # `kopf run -m strandline_operator` finds its handlers by importing this package. Kopf is loaded then, and in no other

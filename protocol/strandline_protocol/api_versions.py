@@ -11,8 +11,6 @@ the client picks a version to retry with. For the same reason, the response head
 Source: Apache Kafka, `ApiVersionsRequest`, `ApiVersionsResponse`.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterable, Sequence

@@ -18,8 +18,6 @@ KRaft controller), `RequestHeader.json` and the other message schemas
 (`clients/src/main/resources/common/message`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import IntEnum
 from typing import Final, NamedTuple, final

@@ -12,8 +12,6 @@ advertise the request. It has version 0, request header version 1 and response h
 codes are in docs/formats.md, and its rules are in docs/design/tools.md#mirrors.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Final, NamedTuple

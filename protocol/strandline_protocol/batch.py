@@ -19,8 +19,6 @@ That takes microseconds per record, which is too slow for validation, compaction
 Source: Apache Kafka, `DefaultRecordBatch`, `DefaultRecord`, `EndTransactionMarker`, `ControlRecordType`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple

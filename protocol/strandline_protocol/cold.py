@@ -15,8 +15,6 @@ quickly, the functions here import `schema` only when they are called. The broke
 it has started, so that requests rarely pay for the loading.
 """
 
-from __future__ import annotations
-
 import functools
 import struct
 from collections.abc import Callable, Iterable, Mapping

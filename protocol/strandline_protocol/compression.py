@@ -19,8 +19,6 @@ rejects those only with `strict`, because batches that are already stored may ha
 Source: Apache Kafka, `CompressionType`, `Lz4BlockInputStream`; snappy-java `SnappyInputStream`; the LZ4 frame format.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable, Iterator

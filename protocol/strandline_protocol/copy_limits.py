@@ -1,7 +1,5 @@
 """The plain values that the log cleaner passes to the record scanner."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

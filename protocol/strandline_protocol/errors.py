@@ -14,8 +14,6 @@ Error messages often repeat a name that the client sent. `quoted` makes such inp
 Source: Apache Kafka 4.2, `org.apache.kafka.common.protocol.Errors`. The codes after 133 are from kio 0.7.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection
 from enum import IntEnum

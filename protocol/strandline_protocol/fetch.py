@@ -16,8 +16,6 @@ names the current leader (KIP-951).
 Source: Apache Kafka, `FetchRequest.json`, `FetchResponse.json`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, final
 

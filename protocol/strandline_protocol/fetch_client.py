@@ -9,8 +9,6 @@ endpoints. A follower sends the schema's default for them and skips them in resp
 Source: Apache Kafka, `FetchRequest.json`, `FetchResponse.json`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, final
 

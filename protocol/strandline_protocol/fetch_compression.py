@@ -15,8 +15,6 @@ and each retry would only refer to the damaged copy in its window.
 Import this module lazily, because only brokers with `replica_compression` need zstd.
 """
 
-from __future__ import annotations
-
 import struct
 from compression import zstd
 from typing import Final

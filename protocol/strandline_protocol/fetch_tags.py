@@ -8,8 +8,6 @@ in the bucket (`TierUpdate`) and how far its log is compacted (`CompactionOffset
 starts (`LocalStart`), and can ask the leader to close and upload a segment early (`SealRequest`).
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Ranges of files, which a Fetch response holds instead of the bytes of its records."""
 
-from __future__ import annotations
-
 from typing import Protocol, final
 
 

@@ -15,8 +15,6 @@ Version 9 is flexible, 10 adds topic ids, 12 allows requests by id, and 13 adds 
 Source: Apache Kafka, `MetadataRequest.json`, `MetadataResponse.json`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Sequence
 from functools import lru_cache

@@ -12,8 +12,6 @@ optional tagged fields: their count, and then the tag, size and bytes of each.
 Source: https://kafka.apache.org/protocol#protocol_types, KIP-482 (compact types and tagged fields).
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import Final

@@ -16,8 +16,6 @@ reports the current leader (KIP-951), and 13 replaces topic names with ids (KIP-
 Source: Apache Kafka, `ProduceRequest.json`, `ProduceResponse.json`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple, final
 

@@ -14,8 +14,6 @@ all versions of a message. A decoder takes consecutive numbers together, and rea
 The annotations matter. Without them, compiled variables have 16 or 32 bits, and their arithmetic wraps around.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from librt.strings import read_i32_be

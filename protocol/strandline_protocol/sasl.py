@@ -13,8 +13,6 @@ could contain a password.
 Source: Apache Kafka, `SaslHandshake*.json`, `SaslAuthenticate*.json`; KIP-43, KIP-152, KIP-368.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Final, NamedTuple

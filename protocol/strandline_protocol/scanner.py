@@ -1,7 +1,5 @@
 """Selects the form of the record scanner: the binary that was compiled from the current source, or else that source."""
 
-from __future__ import annotations
-
 import importlib
 import logging
 from types import ModuleType

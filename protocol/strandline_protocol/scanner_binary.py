@@ -3,8 +3,6 @@
 The build runs this file before Strandline is installed, so the file imports nothing from Strandline.
 """
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 from typing import Final

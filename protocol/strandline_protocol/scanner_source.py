@@ -18,8 +18,6 @@ A record consists of these fields. Each number is a zigzag varint, and a negativ
 Source: Kafka `DefaultRecord.readFrom`, `ByteUtils.readVarint`, `MemoryRecords.filterTo`.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from collections.abc import Callable, Container

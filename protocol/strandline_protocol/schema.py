@@ -23,8 +23,6 @@ Importing kio takes a tenth of a second, so only `cold` imports this module, on 
 Source: the protocol guide, KIP-482 (flexible versions), KIP-893 (nullable structs).
 """
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import importlib

@@ -13,8 +13,6 @@ Version 2 adds the acquire mode (KIP-1206), renewals (KIP-1222), and the lock du
 Source: Apache Kafka 4.2, `ShareFetchRequest.json`, `ShareAcknowledgeRequest.json` and their responses.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -5,8 +5,6 @@ compiled code, and are ordinary functions otherwise. In both forms they reject a
 `primitives` explains varints, flexible versions and tagged fields.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -4,8 +4,6 @@ Needs `prometheus` and `promtool`, as Debian's package `prometheus` installs the
 minutes of real time, because the rules wait. Without `-m alerts`, the test modules are not imported.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

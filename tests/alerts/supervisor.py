@@ -4,8 +4,6 @@
 them. `RESTORE_DELAY_S` makes a restore take that much longer, as a large bucket would.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from functools import partial

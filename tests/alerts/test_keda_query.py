@@ -1,7 +1,5 @@
 """The query of the KEDA example, on a real Prometheus that scrapes real brokers with the labels of a PodMonitor."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

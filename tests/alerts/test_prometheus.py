@@ -3,8 +3,6 @@
 Each scenario has a `strandline dev` and a Prometheus of its own, on loopback. The scenarios run side by side.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal

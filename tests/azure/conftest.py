@@ -4,8 +4,6 @@ Needs `azurite-blob` (`npm install --global azurite`). Every store has a key and
 would otherwise contact a metadata service.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import http.client

@@ -4,8 +4,6 @@ Needs Chromium, as Debian's package `chromium` installs it, and the Python packa
 needed. Some tests run the page's modules in Node.js instead. Without `-m browser`, the test modules are not imported.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The topics, records, groups and Users of the cluster that the browser tests look at."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Runs the front end's modules in Node.js, which is faster than a browser and lets a test decide when requests happen."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Common troubleshooting tasks in the console."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

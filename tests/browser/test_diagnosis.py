@@ -3,8 +3,6 @@
 A diagnosis needs up to 70 seconds of observation, so all consumers run at the same time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Addresses, the token, the focus, the scroll position and touch input."""
 
-from __future__ import annotations
-
 import re
 import time
 from datetime import datetime, timedelta, timezone

@@ -3,8 +3,6 @@
 The tests share the cluster, and those that need the outage come last.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import signal

@@ -1,7 +1,5 @@
 """Reading records with schemas in the console, and getting a consumer past a record that blocks it."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

@@ -3,8 +3,6 @@
 The front end's own modules run against a real console and broker. No test depends on the time between two steps.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

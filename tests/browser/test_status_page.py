@@ -1,7 +1,5 @@
 """The page on a broker's HTTP port. The last test kills brokers, so this module runs after the console's."""
 
-from __future__ import annotations
-
 import re
 import signal
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Locators for the parts of a page."""
 
-from __future__ import annotations
-
 from playwright.sync_api import Locator, Page
 
 

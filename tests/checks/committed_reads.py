@@ -1,7 +1,5 @@
 """Reads batches and logs as a `read_committed` consumer does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 

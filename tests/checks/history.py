@@ -10,8 +10,6 @@ Jepsen's Kafka analyses, for `acks=all`, idempotent producers and no transaction
 - The log has no gaps, and a concurrent consumer sees no skipped or repeated records and none that later vanish.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

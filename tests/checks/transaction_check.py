@@ -12,8 +12,6 @@ reports every violation. Writers write transactions to several partitions of one
 - The committed offsets of a group never decrease.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import Counter, defaultdict

@@ -8,8 +8,6 @@ states the cause. Each list item starts with the id in backticks, where `*` is a
   Such a test never fails the run and never counts as passed.
 """
 
-from __future__ import annotations
-
 import xml.etree.ElementTree as ET
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ the allow-lists and the tables of tests/README.md.
 With `--factor 3` the suites' clusters have three brokers, and their topics three replicas.
 """
 
-from __future__ import annotations
-
 import argparse
 import concurrent.futures
 import contextlib

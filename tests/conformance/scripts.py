@@ -4,8 +4,6 @@ They run against one cluster with a plaintext, a TLS and two SASL listeners. Env
 files.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

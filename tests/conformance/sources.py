@@ -5,8 +5,6 @@ same release must be placed at `sources/NAME-VERSION`, or below the directory in
 reported as not run.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

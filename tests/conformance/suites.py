@@ -4,8 +4,6 @@ Each suite runs unmodified. `ours` names the pytest plugin in `plugins/` that re
 start, such as a container or a Kafka distribution. Our own scripts need no plugin.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Final
 

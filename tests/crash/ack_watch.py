@@ -1,7 +1,5 @@
 """Measures how long each partition of a topic had no acknowledged write, while the history is still being recorded."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable

@@ -12,8 +12,6 @@ A run of less than about 20 minutes may fail while the cluster store's history s
 deletes nothing, and the run must fail. The exit status is 1 if a resource grows or the load fails.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

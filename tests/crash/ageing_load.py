@@ -1,7 +1,5 @@
 """The load of the ageing test. Each round uses a new topic, producer and groups, and leaves only a few quiet records."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator, Mapping

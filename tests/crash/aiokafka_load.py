@@ -1,7 +1,5 @@
 """An idempotent aiokafka producer and a tailing consumer. Each has its own thread and records into the shared history."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -5,8 +5,6 @@ and every current object is deleted. Each restore to a random time before the mi
 stored by then, with whole transactions and matching group offsets. The exit status is 1 otherwise.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import os

@@ -6,8 +6,6 @@
 brokers' responses as JSON. It connects only to 127.0.0.1, from 127.0.0.2, so that it has its own per-address limits.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

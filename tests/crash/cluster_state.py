@@ -3,8 +3,6 @@
 It opens the SQLite file directly and read-only, because a query must neither wait for a writer nor write anything.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sqlite3

@@ -5,8 +5,6 @@ the dead-letter topic are killed. During further jobs, the whole cluster is lost
 parts, every job in the queue must be accepted or have a letter with its payload. The exit status is 1 otherwise.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

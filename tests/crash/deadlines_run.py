@@ -8,8 +8,6 @@ running cluster to its restore point. The exit status is 1 unless each replay an
 records, and each measurement grows by less than its factor in `MAX_GROWTH`.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

@@ -5,8 +5,6 @@ program prints each verdict, and fails at the first wrong one. With `tests.real.
 bucket and the scratch space are on that server. Damage is always applied to a copy in a directory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

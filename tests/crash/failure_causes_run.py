@@ -5,8 +5,6 @@ provoked, or injected by `failure_injection`. Each must show within a minute and
 faulty clients and rolling restarts must raise no problem that makes `Ready` False.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

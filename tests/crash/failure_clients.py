@@ -1,7 +1,5 @@
 """Clients of `failure_causes_run` that fail in one way each, on the clusters that it has started."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

@@ -4,8 +4,6 @@ A file beside that copy switches a failure on. A file with an error code's name 
 fail with the code. A file with a close reason's name closes the connections that use this name as their client id.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The interface of a network whose links faults can cut. `netns` implements it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Protocol

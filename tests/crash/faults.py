@@ -4,8 +4,6 @@ A fault returns None if it is not possible now, for example because no broker ru
 nemesis then picks another one. `KINDS` groups the faults by their names on the command line.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -7,8 +7,6 @@ consecutive CreateTopics requests, by one request for many topics with several p
 Metadata. A final phase pipelines small batches with retries but without idempotence, and none may be reordered.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

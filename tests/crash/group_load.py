@@ -3,8 +3,6 @@
 The members, journals and rules come from `rebalance_storm`, but here only brokers are killed.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -4,8 +4,6 @@ The volume is slow so that the broker creates a journal. The cluster store is ou
 It needs root, FUSE and loop devices.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import re

@@ -8,8 +8,6 @@ also counts as a violation. The exit status is 1 if there are violations.
 Every second cluster has a journal so small that each start of the broker creates one under load.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import signal

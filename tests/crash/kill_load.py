@@ -1,7 +1,5 @@
 """The producers and the consumer of the crash tests, which record a history while a broker is killed."""
 
-from __future__ import annotations
-
 import logging
 import random
 import threading

@@ -1,7 +1,5 @@
 """Moves leaderships with Kafka's admin requests, through kafka-python. The results are human-readable text."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any

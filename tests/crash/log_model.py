@@ -5,8 +5,6 @@ compares a reopened log with the model and then adopts the log's contents. All o
 because the log claims that they are durable.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple

@@ -3,8 +3,6 @@
 It runs on a shared cluster store until it is killed. Two concurrent controllers must be safe (design invariant 2).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -7,8 +7,6 @@ clients of `bad_neighbours`. It prints both sets of latencies, the brokers' memo
 of Leases and leaders. The exit status is 1 if a Lease or a record was lost or an ordinary client failed.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

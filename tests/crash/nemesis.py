@@ -6,8 +6,6 @@ and a full ISR. All records are then read back, the brokers are stopped, and the
 `history.check`, `seen_records` and `storm_check` check the results. The exit status is 1 if there are violations.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

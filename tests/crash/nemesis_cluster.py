@@ -3,8 +3,6 @@
 No method waits for a broker that is down, because a concurrent fault may be keeping it down on purpose.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -5,8 +5,6 @@
 - `nemesis-groups` is read by consumer groups that commit offsets (`group_load`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, replace
 from pathlib import Path

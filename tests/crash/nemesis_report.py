@@ -1,7 +1,5 @@
 """Prints the report of a nemesis run: one line per fault, and a final summary."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ so packets are dropped silently, as by a broken switch. The bridge is at PREFIX.
 start at PREFIX.10. Closing the network removes everything.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import random

@@ -5,8 +5,6 @@ faults, links between brokers and to clients are slowed, cut in one or both dire
 file on the host and stays reachable. The exit status is 1 if there are violations.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import sys

@@ -4,8 +4,6 @@ The supervisor, the controller and the store stay on the host, so faults separat
 clients. Only the brokers' commands and addresses differ from an ordinary `strandline dev`.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

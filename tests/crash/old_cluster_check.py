@@ -8,8 +8,6 @@ Run it for at least 15 minutes, because the groups also write about 60 batches t
 The commits per second are printed beside the builder's rates, but are not checked, because a busy machine lowers them.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

@@ -5,8 +5,6 @@ It first restores its old changelogs. All brokers are then restarted, and its gr
 with 1 if a transaction failed or was aborted, or if an account's total differs from its acknowledged payments.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

@@ -5,8 +5,6 @@ write at the rates of `tests/real/old_cluster/workload.py`, to the same logs, so
 operation's duration includes all its retries. All clients share one thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

@@ -5,8 +5,6 @@ their offsets. It runs as `python -m tests.crash.point_load BOOTSTRAP JOURNAL`, 
 applications. The other application is Kafka Streams' WordCount, with a repartition topic and a state store.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

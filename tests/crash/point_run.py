@@ -5,8 +5,6 @@ The cluster that is restored to the point must pass the checks, and is the next 
 restored with all uploads, which must fail the check of the transfers at least once. The exit status is 1 otherwise.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

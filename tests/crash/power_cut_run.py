@@ -8,8 +8,6 @@ The control starts a broker on a second copy of the last image, from which the j
 missing there, or the rounds did not depend on the replay. The run exits with 1 if either check fails.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import signal

@@ -9,8 +9,6 @@ Most sessions queue their file changes, as a broker does. The steps then run, an
 times, and the pool of spare files is often empty.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 import sys

@@ -6,8 +6,6 @@ counts the repetitions. A 128-bit BLAKE2b digest of the key and value identifies
 the source.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -8,8 +8,6 @@ When the churn stops, every group must become stable, assign each partition once
 empty after its members leave. `storm_check` checks the history. The exit status is 1 if there are violations.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import signal

@@ -7,8 +7,6 @@ manifest must bring back whole transactions from the replica. The last round als
 The exit status is 1 if a round has a finding.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

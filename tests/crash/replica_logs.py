@@ -4,8 +4,6 @@ It compares batches instead of segments, because each replica rolls its segments
 checksum, magic byte or offset is reported for its own replica. Apart from reading files, this module is pure.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence

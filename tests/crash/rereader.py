@@ -1,7 +1,5 @@
 """A consumer that repeatedly reads a topic from beginning to end until it is stopped."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """Restarts the brokers of a cluster one after another, as a rolling update does."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Callable

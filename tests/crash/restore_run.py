@@ -6,8 +6,6 @@ stops and its data directory is deleted. `strandline tier restore` creates a new
 digest of every restored record, every committed offset, and new writes. The exit status is 1 if a check fails.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

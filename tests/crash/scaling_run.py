@@ -6,8 +6,6 @@ controller. Finally, all records are read back, the brokers are stopped, and the
 status is 1 if a record was lost, duplicated or reordered, if a step did not finish, or if replicas differ.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import random

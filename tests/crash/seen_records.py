@@ -4,8 +4,6 @@ One value per offset is stored for all consumers. A pass is one consumer's scan 
 consecutive.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ remedies, and leave its volume and its Lease unchanged. The old brokers are then
 same cluster must start with this version, and have all records.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import signal

@@ -12,8 +12,6 @@ The exit status is 1 if a record is rejected or the idle topic gets an object be
 the machine is too slow to produce at nine tenths of the intended rate.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

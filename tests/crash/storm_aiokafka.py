@@ -1,7 +1,5 @@
 """Group members on aiokafka. All members of one `storm_worker` process share an event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any

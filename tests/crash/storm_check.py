@@ -12,8 +12,6 @@ replaced before the read began.
 - No committed offset exceeds the log end offset, and no record waits for a group longer than the limit.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field

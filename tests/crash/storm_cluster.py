@@ -3,8 +3,6 @@
 Every query uses a new client, so that no result comes from a client's cache.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import threading

@@ -14,8 +14,6 @@ complete up to the moment when its process is killed.
 | error, fatal | text |
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -5,8 +5,6 @@ the whole process gets SIGKILL. Standard input accepts `calm` (members stop leav
 process exits). The process exits immediately when its input closes. All events go to a journal (`storm_journal`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -4,8 +4,6 @@ They run as `python -m tests.crash.tail_load BOOTSTRAP JOURNAL PARTITIONS`, and 
 After a restore, `Contents.has` shows whether the record or commit of an acknowledgement has survived.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

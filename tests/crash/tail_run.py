@@ -8,8 +8,6 @@ The *seconds lost* run from the oldest acknowledgement that is missing after the
 if they exceed 15, if the restore's report claims less, or if a transaction is split. `--tail-interval 0` therefore fails.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

@@ -10,8 +10,6 @@ first and the last fetch. Any excess comes from read-ahead, repeated reads and p
 looked up by timestamp. The exit status is 1 if a check fails.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

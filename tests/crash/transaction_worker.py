@@ -14,8 +14,6 @@ before and after each request, so that the history is complete when the process 
 | fatal | error |
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -10,8 +10,6 @@ With `--tiered`, all but the newest records are read from the bucket. `--system 
 shows whether a violation comes from the product or from this program.
 """
 
-from __future__ import annotations
-
 import argparse
 import heapq
 import json

@@ -4,8 +4,6 @@ Their clients run as `python -m tests.crash.troubled_load BOOTSTRAP JOURNAL MEGA
 the journal is a `Progress`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

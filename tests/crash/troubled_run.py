@@ -12,8 +12,6 @@ end, everything is killed, and the bucket is restored to `Point`. The exit statu
 The default load needs about 25 GB of disk space.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -12,8 +12,6 @@ With `--slow-volumes`, which needs root, the brokers must use their journals.
 In a compiled installation, broker 1 is upgraded to the working tree's source instead, so that both forms share the cluster.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """The tails in the bucket of `upgrade_run`, and the check of what each version restores from such a bucket."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Iterator, Mapping

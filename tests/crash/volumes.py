@@ -4,8 +4,6 @@ It needs root and loop devices, which `available` checks. ext4's `lost+found` is
 Kubernetes volumes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools

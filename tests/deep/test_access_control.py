@@ -4,8 +4,6 @@
 meant for.
 """
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """The random histories of the archiver detect broken rules and reach the states that matter."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -4,8 +4,6 @@ The load is the busy time of an event loop, which includes waits for a processor
 equally busy on a machine without spare CPU. Instead, a few requests each keep their leader's loop asleep for a while.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

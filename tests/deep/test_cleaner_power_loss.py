@@ -4,8 +4,6 @@ The tests fill and clean a log on a simulated disk, and cut the power before eac
 the unsynced data. They then reopen the log and compare it with the written records.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from itertools import product

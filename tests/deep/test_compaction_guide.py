@@ -1,7 +1,5 @@
 """The topic guide's compacted table loses its old values and keeps its tombstone, in real time."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness import search
 from tests.harness.manual.pages import commands, run_shell

@@ -1,7 +1,5 @@
 """Runs every fuzz target on mutated seeds and random bytes. `tests.fuzz.run` searches much further."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import HealthCheck, given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Each rule for slow brokers is needed: without it, a scenario fails in the expected way."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -3,8 +3,6 @@
 See docs/design/log.md#the-event-loop-never-waits-for-the-disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

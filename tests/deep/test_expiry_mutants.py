@@ -1,7 +1,5 @@
 """Rules against early expiry that `test_clock_mutants.py` does not reach, each with a small scenario and a mutant."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The lowest and the highest value of every numeric broker setting is rejected at the start, or raises no exception."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from dataclasses import fields
@@ -24,7 +22,7 @@ FAST = {"log_cleaner_backoff_ms": "300", "log_scrub_interval_ms": "1000"}
 
 def extremes():
     for field in fields(BrokerConfig):
-        if str(field.type).startswith("int") and field.name != "broker_id":
+        if field.type in (int, int | None) and field.name != "broker_id":
             spec = spec_of(field.metadata)
             yield f"{field.name}={-LONG_MAX if spec.minimum is None else spec.minimum}"
             yield f"{field.name}={LONG_MAX if spec.maximum is None else spec.maximum}"

@@ -6,8 +6,6 @@ ended, the client stays at the former leader. A test cannot order these threads,
 partitions until the race has occurred.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Each rule for follower reads is needed: without it, a scenario fails in the expected way."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.mutation.source_mutant import mutate
 from tests.harness.replica import follower_reads as scenarios

@@ -1,7 +1,5 @@
 """Each scenario of the journal is interrupted at every disk call, and then each restart is too."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """Each check of the simulator's mode `mirrors` fails when the broker or the copier breaks its rule."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Model-checks small configurations, with all rules and with each rule disabled. `make model` runs the large ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

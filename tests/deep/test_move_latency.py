@@ -1,7 +1,5 @@
 """Producer latency during a partition move, on virtual time and with disks whose latency grows with the bytes written."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A run without faults counts the writes. Runs are deterministic, so a run with a 
 The count is unknown when pytest collects the tests, so each test takes one of `SHARDS` interleaved parts of the writes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import cache

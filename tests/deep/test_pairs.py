@@ -1,7 +1,5 @@
 """Every pair of ordinary events in both orders, and the mutants that show that the pairs detect a missing rule."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.operator.clusters.pairs import PAIRS, RARER_PAIRS, Variant, run_pair
 from tests.harness.operator.clusters.production_stage import Violation

@@ -6,8 +6,6 @@
 The second half of this module breaks one guarantee of the log at a time, and requires the checker to detect it.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections import Counter

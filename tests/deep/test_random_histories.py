@@ -3,8 +3,6 @@
 The id of a test ends with its seed. Add a seed that found a bug to tests/replay/test_history_seeds.py.
 """
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.histories import archiver, controller, log, producers, transactions, two_controllers
 from tests.harness.mutation.patching import patched

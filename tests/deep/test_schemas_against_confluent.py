@@ -4,8 +4,6 @@ Confluent's serializer writes the values, and `consume` must print them. `produc
 deserializer must read the same values from both sets of records.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The share group guide's commands spread jobs over the workers, and return rejected jobs to their queue."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Searches with the simulator: drawn schedules of every mode, and the mutants. `make simulate` runs more seeds."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

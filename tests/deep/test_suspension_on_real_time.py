@@ -1,7 +1,5 @@
 """`strandline dev` is restarted while its cluster is suspended, and then wakes it."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

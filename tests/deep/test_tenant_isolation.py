@@ -5,8 +5,6 @@ restarts or loses permissions. The real controllers run, and a real broker decid
 rules. It checks the broker after every write of the operator, and more strictly once the controllers have settled.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """The example of the tiering guide prints what the page shows, and the records leave the volumes."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness import search
 from tests.harness.manual.pages import commands, run_shell

@@ -1,7 +1,5 @@
 """Helpers for the tests with third-party clients: real records, topics, and running a program with its output shown."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

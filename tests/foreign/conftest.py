@@ -6,8 +6,6 @@ three brokers and three replicas. `-rP` shows each program's output. Without `-m
 imported.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

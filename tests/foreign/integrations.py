@@ -1,7 +1,5 @@
 """Runs the manifests of the integration guides without Kubernetes: their Users, their Topics and their start scripts."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Mapping

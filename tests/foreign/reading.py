@@ -1,7 +1,5 @@
 """Reads whole topics, so that a test can compare two clusters."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from confluent_kafka import Consumer, KafkaError, TopicPartition

@@ -1,7 +1,5 @@
 """`strandline dev` with SASL listeners, and the client configuration that Apache Kafka's Java tools need for them."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Apache Kafka brokers with TLS, SCRAM and ACLs, and a separate controller."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

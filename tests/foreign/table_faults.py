@@ -1,7 +1,5 @@
 """Runs a Table's writer in a process of its own, which stops or kills itself at a step of its first commit."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal

@@ -1,7 +1,5 @@
 """`strandline clients` with real client libraries, and the guide's procedure for removing a listener."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """The client commands and the console promise to work with any cluster, so they run against Apache Kafka here."""
 
-from __future__ import annotations
-
 import json
 import sys
 

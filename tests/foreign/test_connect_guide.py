@@ -1,7 +1,5 @@
 """Kafka Connect and Debezium run as a process with the manifests and the configuration of the Connect guide."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

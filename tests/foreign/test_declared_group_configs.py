@@ -3,8 +3,6 @@
 The checks are the consecutive steps of one cluster's life. They are one test, so that parallel workers cannot divide them.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -5,8 +5,6 @@ and are described every few seconds. Both loops come from a poison record: Strea
 client id, and the test restarts the failed task of the sink, as an operator for Connect would.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading

@@ -3,8 +3,6 @@
 DIFFERENTIAL_SEED=n selects other requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Kafka Streams and Kafka Connect with exactly-once guarantees, killed again and again: minutes, so CI leaves them out."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

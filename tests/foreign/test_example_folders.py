@@ -1,7 +1,5 @@
 """Runs the examples that need a downloaded model, or Java and PostgreSQL, as their READMEs describe."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """`strandline.read` gives the rows of Java's `read_committed` consumer, from brokers, buckets and Apache Kafka."""
 
-from __future__ import annotations
-
 import json
 import random
 import subprocess

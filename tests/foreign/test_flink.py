@@ -1,7 +1,5 @@
 """Flink's default sink takes a transactional id for each checkpoint, and stays exactly-once at the limit on ids."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import time

@@ -4,8 +4,6 @@ Each client has a topic of its own name. The broker in the clients' zone leads n
 clients read from a follower.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

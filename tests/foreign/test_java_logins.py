@@ -1,7 +1,5 @@
 """Authentication and re-authentication (KIP-368) of Apache Kafka's Java clients over SASL_PLAINTEXT and SASL_SSL."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """A super user creates and removes ACLs, credentials and quotas with `kafka-acls.sh` and `kafka-configs.sh`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -4,8 +4,6 @@
 which validates their expectations. A test notes where Strandline differs on purpose.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 With FOREIGN_FACTOR=3; with STRANDLINE_FOREIGN_SYSTEM=kafka the same tests run against Apache Kafka.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Apache Kafka's own command-line tools, on its Java clients."""
 
-from __future__ import annotations
-
 import json
 import re
 import uuid

@@ -3,8 +3,6 @@
 No package index has Karapace. Install it from its source, and set KARAPACE_PYTHON to the interpreter that has it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """kcat (librdkafka 2.0 of Debian): produce, consume, metadata, offsets by timestamp."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -4,8 +4,6 @@ The configuration, the Users, the ACLs and the commands come from the page. A mi
 MirrorMaker drops aborted records, so the group continues at the right record only with translated offsets.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """`strandline mirror` between two running Strandline clusters: logins, Topics in Git, and a forced promotion."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

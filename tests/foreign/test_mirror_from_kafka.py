@@ -3,8 +3,6 @@
 It takes minutes, so CI leaves it out. MIRROR_KAFKA_BROKERS=1 is a quicker run. `-rP` shows the cut-over time.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

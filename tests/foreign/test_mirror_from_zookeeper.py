@@ -3,8 +3,6 @@
 Each case takes about a minute, so `.ci/run` leaves this module out. `-rP` shows the commands and their output.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """The example program, and proof that it would notice a difference."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 Each test runs with a SQLite catalog on local files, and with Iceberg's REST catalog on MinIO.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import dataclasses

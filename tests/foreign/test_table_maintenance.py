@@ -1,7 +1,5 @@
 """Iceberg's Java library and Spark maintain a table between the writer's commits, and no row is lost."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

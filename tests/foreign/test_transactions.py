@@ -3,8 +3,6 @@
 Librdkafka does the same in `tests/system/test_transactions.py`; Kafka Streams and Connect are in `test_exactly_once.py`.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import time

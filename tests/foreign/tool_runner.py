@@ -1,7 +1,5 @@
 """Runs Apache Kafka's tools in one JVM per test process, because starting a JVM costs far more than a tool's work."""
 
-from __future__ import annotations
-
 import atexit
 import subprocess
 from base64 import b64decode, b64encode

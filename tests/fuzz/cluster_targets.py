@@ -1,7 +1,5 @@
 """Fuzz targets for the cluster objects that a broker reads from the store or from a corrupt copy on disk."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ atheris cannot instrument a binary. The fuzzer therefore follows the coverage of
 *twin*, a process that runs the same target compiled. A crash of the twin or a different outcome is a finding.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import subprocess

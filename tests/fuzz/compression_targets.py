@@ -4,8 +4,6 @@ The input is a series of responses of one connection. Each has a size of two byt
 body. A fuzzer cannot guess lengths and checksums, so the first byte can request those of a second, lenient decoder instead.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from tests.fuzz.target import Target, split

@@ -5,8 +5,6 @@ open, hold only batches with valid checksums, and accept appends. If only indexe
 correct.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from functools import cache

@@ -1,7 +1,5 @@
 """Fuzz targets for AppendMirrored. A log must store, read and recover whatever the leader's validation accepts."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from tests.fuzz.target import Target

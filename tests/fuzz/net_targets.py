@@ -6,8 +6,6 @@ in order and unchanged. Responses must stay in order, an error on one connection
 buffers must be empty at the end.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Callable, Sequence

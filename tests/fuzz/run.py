@@ -7,8 +7,6 @@ target's seeds together with the fix. The exit status is 1 if an input failed.
 In a compiled installation, every input runs both compiled and from the working tree's source (`compiled_twin`).
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import importlib

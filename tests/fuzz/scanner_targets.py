@@ -3,8 +3,6 @@
 The fuzzer sees the coverage of the uncompiled form, and so also reaches every branch of the compiled one.
 """
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from types import ModuleType

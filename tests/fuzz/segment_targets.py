@@ -1,7 +1,5 @@
 """Fuzz targets for segment objects: whole objects, and tails with valid checksums over arbitrary content."""
 
-from __future__ import annotations
-
 import struct
 from uuid import UUID
 

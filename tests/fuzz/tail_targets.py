@@ -4,8 +4,6 @@ Each input is the body of an object, and gets a valid checksum. A wrong length w
 JSON head, so the targets named `-head` take the head and the rest separated by a line feed, and compute the length.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from functools import partial

@@ -5,8 +5,6 @@ bug, including a failed assertion. `seeds` are valid inputs, so that mutations g
 Whatever `decode` returns must be equal in the compiled and the uncompiled form (`compiled_twin`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

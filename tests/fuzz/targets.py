@@ -1,7 +1,5 @@
 """All targets, by name."""
 
-from __future__ import annotations
-
 from tests.fuzz.cluster_targets import CLUSTER_TARGETS
 from tests.fuzz.compression_targets import COMPRESSION_TARGETS
 from tests.fuzz.log_targets import LOG_TARGETS

@@ -1,7 +1,5 @@
 """Fuzz targets for bucket objects, with corrupt checksums and with valid checksums over arbitrary content."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from uuid import UUID
 

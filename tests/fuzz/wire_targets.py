@@ -1,7 +1,5 @@
 """Fuzz targets for the wire codecs, which may raise only `DecodeError` and must never trust a length."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

@@ -1,7 +1,5 @@
 """States that a Cluster is open, for the tests whose clients have no credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

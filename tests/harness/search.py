@@ -9,8 +9,6 @@ A test states the size of its full search with `examples`, `seeds` or `sample`. 
 inputs, whichever tests run beside it.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Iterable

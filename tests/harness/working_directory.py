@@ -1,7 +1,5 @@
 """A fixture for tests that run commands in the test's process."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -5,8 +5,6 @@ CRDs of `crds/` are installed, and every test gets a temporary namespace. Withou
 imported.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterator

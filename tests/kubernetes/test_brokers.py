@@ -1,7 +1,5 @@
 """Broker processes and a controller that share only a namespace on a real API server."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

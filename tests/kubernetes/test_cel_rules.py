@@ -1,7 +1,5 @@
 """A real API server accepts the CRDs, and evaluates their CEL rules as `strandline dev` does."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from functools import partial

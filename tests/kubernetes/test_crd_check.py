@@ -1,7 +1,5 @@
 """The operator's check of its CRDs, with the schemas that a real API server publishes."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from functools import partial

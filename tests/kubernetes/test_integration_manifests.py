@@ -1,7 +1,5 @@
 """An API server accepts the manifests of the guides to MirrorMaker, Kafka Connect, Karapace, Iceberg tables and sizing."""
 
-from __future__ import annotations
-
 import asyncio
 
 import orjson

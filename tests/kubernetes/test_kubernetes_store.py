@@ -1,7 +1,5 @@
 """KubernetesStore satisfies the store contract on a real API server."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from pathlib import Path

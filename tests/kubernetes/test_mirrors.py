@@ -1,7 +1,5 @@
 """The API server accepts a Mirror's objects and its whole status, and the copier's Role allows nothing else."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """The API server stores the whole status of a planned Rebalance, which `kubectl wait` reads."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Scaling relies on the API server to reject a stale write to a StatefulSet."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

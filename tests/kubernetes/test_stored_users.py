@@ -1,7 +1,5 @@
 """A User that was stored before the CRD rejected its values can still be edited, reported on and deleted."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -4,8 +4,6 @@ Strimzi does not run. The test creates its Secrets with the names and keys that 
 no nodes, so the test also does a kubelet's work: it writes the Secrets to files, and starts the broker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

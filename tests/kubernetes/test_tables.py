@@ -1,7 +1,5 @@
 """The API server validates a Table, accepts its objects and its whole status, and the writer's Role allows nothing else."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

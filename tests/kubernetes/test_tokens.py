@@ -1,7 +1,5 @@
 """Authentication with ServiceAccount tokens that a real API server has signed."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The RBAC permissions for the Secrets with users' passwords, on a real API server."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

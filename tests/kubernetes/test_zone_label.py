@@ -1,7 +1,5 @@
 """The label from which the guide takes `client.rack` has the node's zone once the pod is scheduled."""
 
-from __future__ import annotations
-
 import asyncio
 
 import orjson

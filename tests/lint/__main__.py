@@ -1,7 +1,5 @@
 """Check the repository's own rules. `make lint` runs this as `python -m tests.lint`."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ Code cites a page by its path from the root, and a heading by its anchor, as in 
 pages use ordinary links, which `page_rules.broken_links` checks.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Rules for the kubectl commands in the manual, in manifests, and in the product's messages and alerts."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ The manual is the README and the pages in docs/. Generated pages do not count. T
 words do not, because they must be complete. Words include tables and code.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Rules for the Markdown pages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

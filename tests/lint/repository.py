@@ -1,7 +1,5 @@
 """The files of a checkout, each read and parsed at most once, and the type of a lint finding."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Rules for the layout and style of the source that ruff and import-linter cannot express."""
 
-from __future__ import annotations
-
 import ast
 import graphlib
 import re

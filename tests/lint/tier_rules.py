@@ -1,7 +1,5 @@
 """Rules that keep test modules independent, and `make test` fast and deterministic."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ high watermark, `LeaderEpochs`, and the follower's truncation point. A broker st
 broker that is down is indistinguishable from an idle one, and a controller may declare either dead at any time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import NamedTuple, cast

@@ -1,7 +1,5 @@
 """All mutants of the models, and those that have a recorded trace."""
 
-from __future__ import annotations
-
 from tests.model import leaving, moves, points, replacing, tiering_mutants, transactions
 from tests.model.mutant import Mutant
 from tests.model.mutants import MUTANTS

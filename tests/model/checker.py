@@ -1,7 +1,5 @@
 """An exhaustive breadth-first search over the states of a model, so the first counterexample is a shortest one."""
 
-from __future__ import annotations
-
 import gc
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The configurations that `make model` searches exhaustively, and the small ones that the tests use."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 

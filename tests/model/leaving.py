@@ -6,8 +6,6 @@ acknowledged are lost if it is removed before the partition has moved. The broke
 and the controller's rules are restated from `controller.brokers.scaling`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path

@@ -6,8 +6,6 @@ record once that is acknowledged. The rules are restated from `replica.purging`,
 `api.handlers.fetch_replica`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """A *mutant* is a model with one rule switched off. The checker must find the violation that the rule prevents."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

@@ -3,8 +3,6 @@
 The bounds are the smallest that show why the rule is needed. Larger bounds find the same trace more slowly.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

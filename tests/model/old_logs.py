@@ -9,8 +9,6 @@ lost. A restored *volume* leaves no evidence here, as if its stamp had missed it
 A write of these rules reads and swaps the stored state in one step, because its broker does nothing until it succeeds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ every state, the manifest that the highest point names must exist, with all of i
 docs/design/backup.md#restore-points.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -6,8 +6,6 @@ replaying them must give the values that the whole history gives at the manifest
 docs/design/tiering.md#compacted-topics.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path

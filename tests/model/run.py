@@ -4,8 +4,6 @@ It prints the tables of tests/model/README.md. The exit status is 1 if an invari
 if a mutant does not give its expected result. `--write` rewrites the trace files.
 """
 
-from __future__ import annotations
-
 import argparse
 import resource
 import sys

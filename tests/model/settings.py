@@ -4,8 +4,6 @@
 functions, and `Switches.rules` are those inside them. All are enabled by default, and a mutant disables one.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from strandline_cluster.partitions.transitions import RULES, Rules

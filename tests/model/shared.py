@@ -6,8 +6,6 @@ unchanged, so every successful write was decided from the stored partition state
 further behaviour.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import product

@@ -3,8 +3,6 @@
 See docs/design/cluster.md#log-generations-and-election-eligibility and docs/design/cluster.md#epochs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tests.model.broker import BrokerMoves, Start, shortened

@@ -5,8 +5,6 @@ parts into one integer. This encoding is exact, small and fast to compare, and a
 computed once for all states that contain that part.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The protocol is the production code, and this module is a minimal archiver aroun
 of the state directly and the shared part only through `Op`s, so steps can be cached independently of the shared state.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """One mutant for each disabled tiering rule, with the violation that the checker must find and the bounds that it needs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

@@ -8,8 +8,6 @@
   with two different contents.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tests.model.tiering_broker import Tiering

@@ -4,8 +4,6 @@ A follower copies its leader's whole log in one step. This model assumes that ev
 record, which the replication model verifies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ both those in the protocol's functions (`rules`) and those that its callers enfo
 mutant disables one.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum
 

@@ -3,8 +3,6 @@
 Leaderships, objects, writes and requests are interned (`Numbers`), so a state refers to them by small integers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A state packs the numbers of its parts into one integer. Almost every step is ca
 shared values that it reads, both parts for a step between two brokers, or the shared part for an effect on that part.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Stores the shortest counterexample of each mutant as a text file that people can read and tests can replay."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

@@ -9,8 +9,6 @@ This is a known gap in Kafka. Version 2 (KIP-890) bumps the epoch at the end of 
 leaders and coordinators are restated here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum

@@ -7,8 +7,6 @@ per state is integer addition.
 There is no symmetry reduction, because a broker's position in `replicas` decides elections.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tests.model import old_logs

@@ -3,8 +3,6 @@
 Build tools and dependencies come from a package index. Without `-m package`, the test modules are not imported.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Builds the wheel from the source distribution, and tests it in a clean environment."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib.util

@@ -1,7 +1,5 @@
 """`make run` serves records, restarts a broker and leaves no broker behind, with or without Linux's own calls."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

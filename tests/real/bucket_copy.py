@@ -3,8 +3,6 @@
 Even idle brokers add tails and delete replaced objects, so a plain copy can fail at a file that has just vanished.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

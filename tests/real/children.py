@@ -1,7 +1,5 @@
 """Runs functions in child processes, which share flags and counters with the parent in memory."""
 
-from __future__ import annotations
-
 import ctypes
 import multiprocessing
 import os

@@ -5,8 +5,6 @@ Apache Kafka runs as three brokers and a separate controller, so that the measur
 killed Kafka broker is also restarted immediately.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

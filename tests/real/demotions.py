@@ -1,7 +1,5 @@
 """Reads the demotions of a `strandline dev` cluster. A cluster without a fault must have none."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

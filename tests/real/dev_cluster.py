@@ -3,8 +3,6 @@
 The plugins in tests/conformance load this file by its path, so it may import only the standard library and psutil.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -4,8 +4,6 @@ Brokers that run from a source tree have the uncompiled form. The *installed* pr
 imports, which is either the working tree or a compiled wheel.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

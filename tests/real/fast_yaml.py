@@ -1,7 +1,5 @@
 """Parses large manifests, such as the CRDs, with libyaml. `yaml.safe_load` needs seconds for them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import yaml

@@ -1,7 +1,5 @@
 """Reports how this Python writes a broker's journal."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

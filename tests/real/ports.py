@@ -7,8 +7,6 @@ it, and brokers, Java servers and Go servers all set that option.
 The conformance plugins load this file by its path, so it imports only the standard library.
 """
 
-from __future__ import annotations
-
 import atexit
 import socket
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Reads the CPU time, memory and children of a process from Linux's /proc (see proc(5))."""
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import suppress

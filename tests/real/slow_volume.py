@@ -4,8 +4,6 @@ The loop device's image is one file in memory, which a FUSE server delays. A cgr
 no latency, and in version 1 does not limit writeback. The layouts follow <linux/fuse.h>.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

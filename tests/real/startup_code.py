@@ -1,7 +1,5 @@
 """Changes what no setting can change in the Python processes that a test starts."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

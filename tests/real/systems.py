@@ -4,8 +4,6 @@ Strandline is started only through its public command line (`strandline dev`), b
 KRaft node in combined mode with its default settings.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

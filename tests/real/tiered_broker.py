@@ -1,7 +1,5 @@
 """Runs Strandline with a bucket, reads its tiering counters, and waits until only the tail of a topic is local."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """An additional listener with TLS, which is the same for Strandline and Kafka. The plaintext one remains for setup."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.real.clients.login import MECHANISM, Login

@@ -1,7 +1,5 @@
 """Requests a URL of a local server, which may respond with an error until it is ready."""
 
-from __future__ import annotations
-
 import ssl
 from urllib.error import HTTPError
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener

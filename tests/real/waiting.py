@@ -1,7 +1,5 @@
 """Waits on the real clock for a condition in another process or thread."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Every fuzz target accepts the valid inputs from which the searches start."""
 
-from __future__ import annotations
-
 import pytest
 from tests.fuzz.targets import TARGETS
 

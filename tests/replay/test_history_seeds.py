@@ -1,7 +1,5 @@
 """Fixed seeds of the random histories that the deep tier searches."""
 
-from __future__ import annotations
-
 import pytest
 from tests.crash.power_loss import run_seed
 from tests.harness.histories import archiver, controller, log, producers, transactions, two_controllers

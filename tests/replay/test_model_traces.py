@@ -1,7 +1,5 @@
 """Replays the recorded counterexample of each mutant. The deep tier searches for the counterexamples."""
 
-from __future__ import annotations
-
 import pytest
 from tests.model.catalog import FOUND, name_of
 from tests.model.mutant import Mutant

@@ -1,7 +1,5 @@
 """Minimized simulator schedules that once violated an invariant. Each test describes the original bug."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -4,8 +4,6 @@ To use another server, set AWS_ENDPOINT_URL_S3, AWS_ACCESS_KEY_ID, AWS_SECRET_AC
 (`strandline-test` by default) is created if it is missing. Every test uses its own prefix and removes it afterwards.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The console searches records that are only in a real bucket, and reports them once they are lost."""
 
-from __future__ import annotations
-
 import os
 import signal
 import uuid

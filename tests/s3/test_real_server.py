@@ -1,7 +1,5 @@
 """The object store contract and network faults, against a real S3 server."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import uuid

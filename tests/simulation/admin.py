@@ -1,7 +1,5 @@
 """Sends the admin requests of Kafka's tools during faults. Each request goes to one broker, without retries."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -13,8 +13,6 @@ Each alarm needs a rollback of the thing that it is about:
     a log that is set aside                      any broker's log of that partition, or the store
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Runs many schedules in parallel processes, and shrinks a failing schedule."""
 
-from __future__ import annotations
-
 import dataclasses
 import gc
 import multiprocessing

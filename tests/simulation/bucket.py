@@ -8,8 +8,6 @@ host and the bucket. A `Trap` waits for a certain kind of request and injects a 
 (design invariant 4). The subscribers of `on_stored` and `on_deleted` check everything else.
 """
 
-from __future__ import annotations
-
 import contextvars
 import random
 from collections.abc import AsyncIterator, Callable, Sequence

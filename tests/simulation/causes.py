@@ -4,8 +4,6 @@ A check accepts an error only if a fault has hit the same broker, topic or parti
 recovered. Only the simulator writes this record, so a mistake of the product cannot excuse itself.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from strandline_broker.replica.remote_reads import FAILURE_TIMEOUT_S

@@ -1,7 +1,5 @@
 """Counts the chains of tails that end, by cause (docs/design/backup.md#the-next-point)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@
 checks that committed offsets behave as registers and that replicas agree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tests.checks.history import check

@@ -1,7 +1,5 @@
 """The base of all simulated clients: a process, connections to brokers, and metadata that never goes back in time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A simulated cluster: machines with brokers, controllers, a store, and the network between all of them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import random

@@ -4,8 +4,6 @@ Most of its reads are served from the bucket. After the other clients stop, it r
 uses it in tiering schedules.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Simulated consumers that tail partitions at their leaders, seek at random, and check each record as it arrives."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Executes the steps of a schedule, and heals all remaining faults at the end."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

@@ -1,7 +1,5 @@
 """Checks that each error of a consumer's fetch has a cause in the schedule, on that broker or in that partition."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_protocol.errors import ErrorCode

@@ -1,7 +1,5 @@
 """One connection of a simulated client or follower, which sends request frames and receives response frames in order."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections import deque

@@ -1,7 +1,5 @@
 """Simulated members of a classic consumer group, which record their assignments and committed offsets."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import TYPE_CHECKING

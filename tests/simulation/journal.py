@@ -3,8 +3,6 @@
 Entries are appended in order of virtual time, so the digest of the events shows whether two runs were identical.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter, defaultdict
 from collections.abc import Callable

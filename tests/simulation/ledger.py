@@ -13,8 +13,6 @@ The ledger keeps the values of legitimately deleted records, so that the history
 record. `TierProbes` and `Simulation` use it in tiering schedules.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import TYPE_CHECKING, NamedTuple
 

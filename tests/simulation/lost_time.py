@@ -11,8 +11,6 @@ three phases:
 Usage: python -m tests.simulation.lost_time [--partitions 1000] [--kills 50] [--outage-minutes 58] [--seed 1]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """Measures the line coverage of seeds per package. `run.py --coverage` starts it before the product is imported."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections import defaultdict

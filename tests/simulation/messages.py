@@ -4,8 +4,6 @@ Like `tests.real.clients.requests`, this module deliberately avoids the product'
 message schemas. Rare requests use `strandline_protocol.cold` (see admin.py).
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import NamedTuple

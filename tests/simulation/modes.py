@@ -4,8 +4,6 @@ A *series* has a million seeds of each mode. The seeds in tests and examples are
 its date as the series. For example, 20270106_04_000017 is schedule 17 of the mode `combined` on 6 January 2027.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A mutant breaks one rule of the product for the duration of a schedule, and lists the faults that expose it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass

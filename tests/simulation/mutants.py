@@ -4,8 +4,6 @@ A mutant replaces one function for the duration of a schedule. Its `steps` are t
 `run.py --mutants` or by reasoning. The test suite runs these steps, which takes about a second per mutant.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.harness.mutation.patching import Patch

@@ -1,7 +1,5 @@
 """One simulated machine with a broker: the state that survives each kind of stop, and the restart."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The probes are installed for one run, and do not change the product's behaviour.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

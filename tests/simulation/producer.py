@@ -8,8 +8,6 @@ A `CarelessProducer` uses acks=1, without sequence numbers or retries. Its ackno
 duplicated.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Fetches as a Java consumer does: it stays with a follower until a redirect or a failure (KIP-392)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from tests.simulation import messages

@@ -10,8 +10,6 @@
 --seeds A:B --coverage                   which lines of the product ran, per package (in this process)
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import logging

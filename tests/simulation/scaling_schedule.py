@@ -3,8 +3,6 @@
 They add scaling steps to the ordinary schedules, and every second one has a bucket.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 Because a schedule is plain data, shrinking can remove single faults and operations and run the rest again.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ client exits, a new client takes the seat. The last writer of each seat starts a
 transactional id is still usable.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ which changes their order. The next restore must keep every Deny rule, add no Al
 authorization, and still name the users that need a password.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Faults that make a broker slow without stopping it. Each lasts for the block of `sick`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from functools import partial

@@ -5,8 +5,6 @@ must become healthy and finish its work within a limited virtual time. Finally, 
 against the stored data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@
 files. If a seed ran twice, only the later run is counted.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import sys

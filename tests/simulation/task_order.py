@@ -3,8 +3,6 @@
 It keeps them in a set, whose order depends on their addresses. A run must depend only on its seed.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.harness.mutation.patching import Patch

@@ -4,8 +4,6 @@ Like `Probes`, these probes are installed for one run. They lower some limits: m
 entries instead of a thousand, and in most schedules two or three objects are enough for a merge.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from functools import partial

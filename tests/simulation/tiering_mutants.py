@@ -1,7 +1,5 @@
 """Mutants that each break one tiering rule. `mutants.py` joins the tables of all modes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Any
 

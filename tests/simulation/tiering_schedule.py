@@ -3,8 +3,6 @@
 The schedules of other seeds (`schedule.draw`) are unaffected, so their recorded results stay valid.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The additional parts of a tiering schedule: the bucket, its probes, consumers of old records, and the final checks."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 They record a history for `tests.checks.transaction_check`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from dataclasses import dataclass, field

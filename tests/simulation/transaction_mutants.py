@@ -1,7 +1,5 @@
 """Mutants that each break one rule of transactions. `mutants.py` joins the tables of all modes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

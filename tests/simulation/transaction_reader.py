@@ -6,8 +6,6 @@ those out. Each run of reads is recorded for comparison with the final log.
 Source: Apache Kafka 4.2, `CompletedFetch`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict, deque
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ They add faults of transactional clients and coordinators to the ordinary faults
 Transactions are expensive to simulate, so these schedules are shorter and denser.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import Any

@@ -13,8 +13,6 @@ version 1, this producer therefore bumps its epoch whenever a response is lost (
 Source: Apache Kafka 4.2, `TransactionManager`, `Sender`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The workload of a schedule with transactions: writers, copiers and readers, and the checks of their results."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """`strandline dev` works with a real client. This is the only test of `make test` that starts brokers as processes."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The run also fails if one of its clusters has demoted a broker without an injected fault.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 

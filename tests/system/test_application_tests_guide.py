@@ -1,7 +1,5 @@
 """The fixtures and the script of the guide to application tests work as printed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Authorization with third-party clients: an administrator grants permissions to a user and revokes them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """Inter-broker encryption on three processes, and enabling and disabling it on a running cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -1,7 +1,5 @@
 """A client that exceeds its quota gets a throttle time and is muted for that long."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The steps of docs/guides/authorization.md, with its manifests, as clients of `strandline dev` see them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A user that a Kafka client creates or deletes through one broker takes effect on all brokers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """librdkafka against in-process brokers when one of them dies: reads from a follower, and offsets of a tiered topic."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

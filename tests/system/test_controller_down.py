@@ -1,7 +1,5 @@
 """Commands while Metadata names a controller that is down, as it does when the Kubernetes API is unavailable too."""
 
-from __future__ import annotations
-
 import os
 import signal
 

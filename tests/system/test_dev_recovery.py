@@ -1,7 +1,5 @@
 """`strandline dev` prints `ready` while a recovery waits for a decision, and `strandline recover` makes that decision."""
 
-from __future__ import annotations
-
 import re
 import shutil
 

@@ -5,8 +5,6 @@ options must exist. test_tutorial.py runs the README and the tutorial. The expor
 security guides have their own tests.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs the programs in `examples/` as their READMEs describe, against the cluster of `make run`."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import random

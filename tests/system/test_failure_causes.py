@@ -1,7 +1,5 @@
 """A broker that cannot start or replicate makes the cause available to the operator."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

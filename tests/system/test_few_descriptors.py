@@ -1,7 +1,5 @@
 """A real broker that may open only a few files, with more partitions than that."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import urllib.request

@@ -1,7 +1,5 @@
 """After `strandline tier flush` with a stopped application, a restore loses nothing and exactly-once holds."""
 
-from __future__ import annotations
-
 import json
 import time
 from uuid import UUID

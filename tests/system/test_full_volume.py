@@ -1,7 +1,5 @@
 """Deleting a topic or lowering its retention frees space on a full volume."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Consumer groups of real clients against `strandline dev`: subscribe, rebalance, static members, a killed broker."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import signal

@@ -1,7 +1,5 @@
 """The inter-broker listener admits only brokers, and clients cannot use inter-broker requests."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

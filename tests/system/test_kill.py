@@ -1,7 +1,5 @@
 """Nothing acknowledged is lost when the broker is killed. `make crash` runs the same program for longer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.crash.kill_harness import run

@@ -1,7 +1,5 @@
 """Batches that the leader enlarges, or that decompress to far more than a request may have."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.harness.brokers.in_process import cluster, leads, run_on_real_time, running

@@ -3,8 +3,6 @@
 Each test needs a new interpreter, because the test process has already imported everything.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

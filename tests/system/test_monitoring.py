@@ -1,7 +1,5 @@
 """The queries of the chart's alerts and dashboard, against the metrics of a running broker."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import defaultdict

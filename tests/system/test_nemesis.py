@@ -1,7 +1,5 @@
 """No acknowledged record is lost when leaders are killed or partitioned. `make nemesis` runs for longer."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

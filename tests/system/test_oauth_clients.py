@@ -1,7 +1,5 @@
 """Clients that authenticate with a token, using the settings in `docs/guides/authentication.md`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import tempfile

@@ -1,7 +1,5 @@
 """The cluster overview that three brokers assemble for the page at `/`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gzip

@@ -1,7 +1,5 @@
 """The replica state that brokers report to clients, to monitoring and to readiness probes."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from functools import partial

@@ -1,7 +1,5 @@
 """No other process gets a port between its choice and the moment when its broker listens."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """A cluster whose volumes and store are all lost comes back from its bucket: see `restore_run`."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Authentication as clients see it: frames, limits, delays, sessions. Tests of timers run on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Third-party clients authenticate with valid and invalid credentials, with and without TLS, and with certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """No record is lost while brokers are added and removed. `make scaling` runs more steps with more faults."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

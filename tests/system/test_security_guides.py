@@ -3,8 +3,6 @@
 The tests share the cluster that the guides leave behind: authorization is on, and `admin` is a super user.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -1,7 +1,5 @@
 """The commands of the guide to tenants print what it shows, on `strandline dev` with `manifests/examples/tenants`."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

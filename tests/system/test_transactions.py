@@ -1,7 +1,5 @@
 """No transaction is torn, lost or repeated when brokers and clients are killed. `make transactions` runs for longer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """An intermediate CA is a trust anchor wherever a user supplies a CA file, and its siblings stay untrusted."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

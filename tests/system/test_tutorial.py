@@ -3,8 +3,6 @@
 The one change is `--port 0` for `strandline dev`, because the default ports may be in use.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

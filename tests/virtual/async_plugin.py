@@ -5,8 +5,6 @@ runner for a test, a class or a module. Fixtures are set up before the runner st
 Under every runner, a test fails if one of its tasks ends with an exception that nothing retrieves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect

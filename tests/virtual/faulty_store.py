@@ -8,8 +8,6 @@ A late write belongs to the bucket. It runs in an empty context, so that it surv
 it stores the content as it was when it was sent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import random

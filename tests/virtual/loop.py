@@ -8,8 +8,6 @@ to a process. The callbacks of a dead process are dropped, so none of its except
 after `kill -9`. Its objects are kept until the loop closes, because garbage collection would run its code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -1,7 +1,5 @@
 """A `Clock` for tests that control the time themselves."""
 
-from __future__ import annotations
-
 
 class ManualClock:
     """A clock that moves only when a test advances it."""

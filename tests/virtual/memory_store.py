@@ -1,7 +1,5 @@
 """An object store in memory, for tests and the simulator."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 
 from strandline_tiered.stores.object_store import (

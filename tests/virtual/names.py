@@ -4,8 +4,6 @@ Every start of a broker stands for a new pod with a new address. The model takes
 stored the old address just before. A connection to that address gets no response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

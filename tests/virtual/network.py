@@ -10,8 +10,6 @@ It implements `seams.network`, so the brokers' servers and connections run uncha
   therefore take effect although its response never arrives.
 """
 
-from __future__ import annotations
-
 import contextvars
 import random
 from collections import deque

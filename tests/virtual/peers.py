@@ -4,8 +4,6 @@
 derivation costs 2 ms per connection and it has its own tests.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_broker.net.peers import PeerError, SocketPeerConnection

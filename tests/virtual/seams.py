@@ -4,8 +4,6 @@ Each simulated machine has its own wall clock, which the schedule may set forwar
 their monotonic clock. Blocking work runs on the loop's thread when a virtual disk would have done it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Executor, Future

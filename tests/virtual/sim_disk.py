@@ -20,8 +20,6 @@ File contents and names each have a visible and a durable version, which differ 
 applies its part of that list to the durable version, and a crash applies a random part (see `Survival`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools

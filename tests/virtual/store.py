@@ -7,8 +7,6 @@
 - The store works in part for one host (`Impairment`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import random

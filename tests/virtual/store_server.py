@@ -4,8 +4,6 @@ Brokers and controllers reach it through `MemoryStore` (store.py). Like `SqliteS
 `cluster.stores.object_rules`.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Sequence

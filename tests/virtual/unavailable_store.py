@@ -1,7 +1,5 @@
 """A cluster store that cannot be reached."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

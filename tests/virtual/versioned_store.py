@@ -1,7 +1,5 @@
 """A bucket with versioning in memory, whose clock has whole seconds like S3's."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.virtual.memory_store import MemoryStore

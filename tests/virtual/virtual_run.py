@@ -1,7 +1,5 @@
 """Deterministic replacements for `asyncio.run`, for tests of code that uses timers or thread pools."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Runs a scenario on virtual time, so that hours of retries pass instantly and deterministically."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

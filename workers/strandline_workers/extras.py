@@ -4,8 +4,6 @@ Strandline is on no package index, and `uv tool install git+URL` leaves neither 
 the command names the extra's own requirements.
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import importlib.util
 import json

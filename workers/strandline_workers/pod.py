@@ -8,8 +8,6 @@ a *report* of its progress and problems into the resource's status.
 The work does not depend on the API server. While that is unavailable, a worker continues with the last spec.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

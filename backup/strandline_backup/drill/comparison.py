@@ -1,7 +1,5 @@
 """Reads the restored cluster through the Kafka protocol, and reports each difference from the bucket's promise."""
 
-from __future__ import annotations
-
 import contextlib
 from bisect import bisect_right
 from collections import defaultdict

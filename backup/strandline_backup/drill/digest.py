@@ -1,7 +1,5 @@
 """Summarizes the committed records of a range of offsets in a few bytes, so that a drill never keeps records."""
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import AsyncIterator

@@ -5,8 +5,6 @@ cluster record at a fixed interval, however, so the age of that record shows whe
 If only some partitions cannot upload, the restore point names them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ A drill restores the point by default, but a Cluster's default is to restore all
 manifests, snapshots and segments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from strandline_backup.drill.digest import Span, digest_span

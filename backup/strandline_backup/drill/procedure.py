@@ -12,8 +12,6 @@ A running source may delete an object during the first three phases. They then s
 the copies and digests of unchanged segments, and is therefore much shorter. The last two phases do not need the source.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

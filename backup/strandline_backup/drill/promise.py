@@ -5,8 +5,6 @@ restore, which tell which point, manifests and tails were current. It selects to
 with its own code, and never looks at the restore's plan or at the copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple

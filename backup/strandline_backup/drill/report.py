@@ -1,7 +1,5 @@
 """The result of a drill, as text and as JSON."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The temporary cluster of a drill, or of a topic copy from a bucket. The caller provides its space and its broker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path

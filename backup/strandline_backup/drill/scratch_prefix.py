@@ -7,8 +7,6 @@ Drills on different machines share no lock, so a copy counts as abandoned once i
 comparison come from the bucket's clock. Nothing outside these keys is ever deleted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -5,8 +5,6 @@ reads the tails from the newest to the oldest. It thus meets each marker before 
 branch of a log before an earlier one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial

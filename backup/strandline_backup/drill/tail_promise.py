@@ -3,8 +3,6 @@
 It takes from the restore only which tails are readable, and the last one that a restore to the point has applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 from uuid import UUID

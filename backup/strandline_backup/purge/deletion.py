@@ -14,8 +14,6 @@ A repeated purge resumes an interrupted one. This module does not decide whether
 must have checked that. See docs/design/backup.md#purging-a-cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from uuid import UUID
 

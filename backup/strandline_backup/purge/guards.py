@@ -15,8 +15,6 @@ hazards:
   marks.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Sequence

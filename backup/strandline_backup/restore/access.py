@@ -7,8 +7,6 @@ manifests again does not bring them back. The source's brokers therefore write t
 cluster's store. `first_producer_id_block` uses the same record to keep the producer ids of the two clusters apart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import NamedTuple

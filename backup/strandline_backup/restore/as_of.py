@@ -25,8 +25,6 @@ The restore guards against these hazards:
 - A copy of the bucket has the times of the copy, which `copied_history` detects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from uuid import UUID

@@ -7,8 +7,6 @@ Such a restore brings back old records together with old settings, which can sur
 - A share group's config may name a dead-letter topic that did not exist at the chosen time, and so is not restored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from strandline_backup.restore.access import declared_groups

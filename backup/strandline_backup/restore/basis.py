@@ -7,8 +7,6 @@
 | `Uploads` | everything that each partition has stored | may be split |
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from uuid import UUID

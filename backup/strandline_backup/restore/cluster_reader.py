@@ -8,8 +8,6 @@ the other topics.
 committed offsets of all groups.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 from uuid import UUID

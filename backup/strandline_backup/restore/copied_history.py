@@ -17,8 +17,6 @@ next sequence number and names that same bucket. Neither fact depends on a clock
 See docs/design/backup.md#restoring-an-earlier-time.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import NamedTuple
 from uuid import UUID

@@ -12,8 +12,6 @@ rounds:
 See docs/design/backup.md#restoring-from-the-manifest.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Finds the cluster that a user means who names only a bucket. A bucket holds several if one was restored from another."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 from uuid import UUID

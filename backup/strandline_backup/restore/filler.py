@@ -14,8 +14,6 @@ them were aborted later. `gaps.py` calls `read_object_end`, `lost_markers` and `
 (docs/design/backup.md#restoring-from-the-manifest).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
 from contextlib import aclosing

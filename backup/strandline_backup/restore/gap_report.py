@@ -5,8 +5,6 @@ objects become *gaps* in the restored partitions (`gaps.py`). `GapReport` lists 
 obvious effects on transactions, compacted topics and mirrored topics.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 

@@ -15,8 +15,6 @@ gaps, and returns a manifest that can be restored. All remaining records keep th
 See docs/design/backup.md#restoring-from-the-manifest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 

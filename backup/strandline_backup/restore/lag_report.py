@@ -4,8 +4,6 @@ A partition *lags* if the source's last backup keeps it at an earlier end, for e
 loses more records than the other partitions, and groups that had read those records move back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from strandline_backup.restore.planning import RestorePlan

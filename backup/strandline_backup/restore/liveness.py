@@ -19,8 +19,6 @@ because the two clocks may differ. A source that was found alive stays so, in `l
 later outage of that source must not start the restore.
 """
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass
 from typing import Final, NamedTuple

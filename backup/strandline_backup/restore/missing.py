@@ -15,8 +15,6 @@ means to restore whatever remains:
 | manifest or snapshot | if the topic is selected | gaps are allowed, or the restore point covers the partition |
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from uuid import UUID

@@ -15,8 +15,6 @@ Restored partitions have no leader and an empty ISR, because their records are o
 only after it has written its own manifest.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

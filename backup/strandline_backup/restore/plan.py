@@ -28,8 +28,6 @@ The plan follows these rules:
 See docs/design/tiering.md#claim-then-read-write-then-look.
 """
 
-from __future__ import annotations
-
 import base64
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -8,8 +8,6 @@ If an object is lost or damaged, planning *stalls* (raises StalledError), unless
 ranges of offsets that the restore leaves out (`gaps.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from uuid import UUID

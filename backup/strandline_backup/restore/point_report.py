@@ -10,8 +10,6 @@ are *left behind* in the old cluster's part of the bucket. A partition for which
 If tails continue the point, the last of them takes the point's place in the report.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Any
 from uuid import UUID

@@ -21,8 +21,6 @@ is restored as it is, and the third is dropped. The second is replaced by a *der
 Topic manifests are always the newest ones. `with_unrecorded_deletions` corrects those that contradict the cut.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import replace

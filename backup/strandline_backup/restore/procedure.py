@@ -21,8 +21,6 @@ them. It never changes a partition that has had a leader.
 has begun. It does not begin if an earlier run restored a topic that the source has since purged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from uuid import UUID

@@ -16,8 +16,6 @@ partition's `gap` is a number: the records that the old cluster (the *source*) i
 come back, whether they were lost or never uploaded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from typing import Any

@@ -7,8 +7,6 @@ An interrupted restore resumes by running the same plan again. A segment that al
 again only if it is corrupt. At most `at_once` partitions and `at_once` segments are in progress at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from uuid import UUID

@@ -18,8 +18,6 @@ has cancelled the restore, or another process has taken it over, the next write 
 See docs/design/backup.md#restoring-from-the-manifest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

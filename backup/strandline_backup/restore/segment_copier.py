@@ -10,8 +10,6 @@ for each block of the log. There are three ways to create the copy:
   *derived*: the needed part of the log is downloaded, and is uploaded with a new tail (see `point_objects`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -21,8 +21,6 @@ A copy that an earlier version restored may have no record with an access state,
 that source is gone, the restore stalls, because unknown ACLs are not the same as none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Temporary files for objects that a restore copies through this process, with a limit on their total size."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import tempfile

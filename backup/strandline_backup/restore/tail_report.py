@@ -1,7 +1,5 @@
 """The part of a restore's report that describes the source's tails. This module does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from uuid import UUID
 

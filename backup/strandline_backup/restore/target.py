@@ -23,8 +23,6 @@ Such a manifest does not count if the bucket received both it and the point with
 clock was ahead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple

@@ -6,8 +6,6 @@ needs exist. That point loses more records, so a restore never chooses it. The s
 selects it with `spec.bootstrap.pointTime` or `--point-time`. See docs/design/backup.md#restore-points.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import AsyncIterator

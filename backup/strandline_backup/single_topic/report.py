@@ -3,8 +3,6 @@
 The report of a whole restore also speaks of other topics, ACLs and users, none of which a copy brings along.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from strandline_backup.restore.basis import AtPoint, Flushed, Uploads

@@ -5,8 +5,6 @@ again, and may then restore a later time. A run that resumes a copy must instead
 each selection that could still lead to that state, and fails if none does.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, replace

@@ -6,8 +6,6 @@ therefore has the id of a `RestoredState` instead of a cluster id. The topic is 
 interruption can leave records without it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from typing import Final, NamedTuple

@@ -10,8 +10,6 @@ cause a row of kilobytes, so a small request could make the broker build a huge 
   built at once, because most requests name only a few resources and need no task.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Collection, Generator, Iterator, Mapping

@@ -19,8 +19,6 @@ Produce quotas apply, and so does the throttling of a broker whose disk is filli
 its connection is muted, so the appends of one connection keep their order. See docs/design/tools.md#mirrors.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import OrderedDict

@@ -14,8 +14,6 @@ The describers copy fields by name, so a secret reaches the log only if a descri
 copied, because they can quote a rejected value.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -31,8 +31,6 @@ because a client can invent any number of names.
 Source: Apache Kafka 4.2, `AuthHelper`, `KafkaApis`, `ControllerApis`.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections import Counter

@@ -17,8 +17,6 @@ The responding broker (`own_id`) always lists itself, although the store may sti
 client that receives an empty broker list drops the broker it is connected to, and librdkafka never recovers from that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple

@@ -20,8 +20,6 @@ Other brokers and the operator write to the same objects, so every change is a c
    could otherwise fail to read its own write.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import itertools

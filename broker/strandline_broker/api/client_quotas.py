@@ -19,8 +19,6 @@ Quotas cost almost nothing while none is set, because a request then only tests 
 Otherwise each connection caches its meters until the quotas change.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

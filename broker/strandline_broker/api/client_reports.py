@@ -7,8 +7,6 @@ no report, and causes no work.
 A report that would exceed `MAX_ANSWER_BYTES` fails as a whole, because a part of it would make used topics look unused.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any, Final
 

@@ -13,8 +13,6 @@ A `ConfigEntry` lists the synonyms that exist, and reports the first one as the 
 Source: Apache Kafka 4.2, `ConfigHelper`, `DescribeConfigsResponse.ConfigSource`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from enum import IntEnum

@@ -21,8 +21,6 @@ every policy except `None`.
 Source: Apache Kafka 4.2, `ConfigurationControlManager`, `ConfigAdminManager`, `ConfigResource.Type`; KIP-339.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence

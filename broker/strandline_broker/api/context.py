@@ -12,8 +12,6 @@ These interfaces are protocols, so a test can run a handler against a small fake
 Everything here runs on the event loop's thread.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta

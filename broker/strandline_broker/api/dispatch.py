@@ -19,8 +19,6 @@ A request for an API or a version that the broker does not serve never reaches a
 unauthenticated request on a SASL listener (`api.sasl`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import inspect

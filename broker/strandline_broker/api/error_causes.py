@@ -11,8 +11,6 @@ therefore assigns the blame twice, once for that leader and once for all other c
 different in one API, and have a separate entry for that API. See docs/design/control-loop.md#status-from-outcomes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from enum import Enum, auto

@@ -10,8 +10,6 @@ the same permissions as its start offsets, and `kafkaAdmin` does not restrict th
 | IncrementalAlterConfigs with SUBTRACT on one such key | removes the offsets that a requeue has written | Read |
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Collection

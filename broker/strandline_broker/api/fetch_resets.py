@@ -13,8 +13,6 @@ Both facts are stored with the partition (`replica.misses`), where the group coo
 connections that have just received the error are examined, so other fetches pay nothing for this.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:

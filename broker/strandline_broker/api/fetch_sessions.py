@@ -20,8 +20,6 @@ would never learn it. All responses are therefore encoded here, by `encode_rows`
 fields from the very rows that it encodes. No other module writes those fields.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 

@@ -21,8 +21,6 @@ partition as changed and unsubscribes, because more notifications would add noth
 thus costs each partition only one notification.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 

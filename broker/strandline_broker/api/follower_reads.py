@@ -42,8 +42,6 @@ Further rules keep particular clients moving:
   another open connection, so the leaders use different delays.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import OrderedDict

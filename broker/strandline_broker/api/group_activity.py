@@ -3,8 +3,6 @@
 Problems are reported only by their reason, because their texts can name objects that the client may not see.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 from uuid import UUID

@@ -22,8 +22,6 @@ The response for `strandline.lost` also has what a client needs to arrive at the
 This module collects the counts, and the handler of DescribeConfigs turns them into entries.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Mapping
 

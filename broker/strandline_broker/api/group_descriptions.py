@@ -8,8 +8,6 @@ yield, `api.answer_rows` lets the event loop run.
 The generator reads no clock. It estimates the time from the numbers of members, topics and partitions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Generator, Iterator
 
 from strandline_broker.api.answer_rows import encode_limited_rows

@@ -17,8 +17,6 @@ unauthorized partitions itself, and `merge_topics` adds those to the coordinator
 Source: Apache Kafka 4.2, `KafkaApis.handleOffsetCommitRequest`, `fetchOffsetsForGroup`, `handleOffsetDeleteRequest`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any

@@ -23,8 +23,6 @@ Once the wait is over, requests for the partition fail immediately. Otherwise on
 delaying a producer's writes to all other partitions on the same connection.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.api.fetch_sessions import can_name_topic

@@ -14,8 +14,6 @@ If slice 0 is lost, the view omits the whole topic. Producers would fail the rec
 recognize that case with `ClusterCache.is_lost`. See docs/design/cluster.md#lost-objects.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import orjson

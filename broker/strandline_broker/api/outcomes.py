@@ -20,8 +20,6 @@ A streak also ends when this broker stops leading the partition. A coordinator's
 topic count as Produce requests.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID

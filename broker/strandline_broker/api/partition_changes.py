@@ -12,8 +12,6 @@ callback of the handler decide on the new state, and writes that state only if t
 starts again, so a callback may run several times. `api.changes` describes this compare-and-swap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import NamedTuple

@@ -19,8 +19,6 @@ has followed a redirect before. The commands send the rack `none`, because they 
 follower learns late.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from functools import lru_cache

@@ -23,8 +23,6 @@ Throughout the module, `wanted` holds the overrides that the request asks for, a
 ones. No function does any I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

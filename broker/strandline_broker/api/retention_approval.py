@@ -15,8 +15,6 @@ topics, `approve_defaults` does both. The caller writes the patch; nothing here 
 docs/design/control-loop.md#the-retention-grace-period.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 

@@ -21,8 +21,6 @@ Unauthenticated clients must not be able to exhaust the broker:
 - The response to a failed attempt is delayed, which slows down password guessing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

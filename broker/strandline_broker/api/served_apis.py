@@ -13,8 +13,6 @@ A row does not enforce its permissions. The handler must check them, because onl
 request names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Final, NamedTuple

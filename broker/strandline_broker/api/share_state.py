@@ -10,8 +10,6 @@ names. The coordinator completes the operations independently, and the response 
 Requests on the inter-broker listener are trusted. On any other listener, the client needs ClusterAction.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import TYPE_CHECKING
 

@@ -20,8 +20,6 @@ state has a single source and every deletion is recorded.
 Every `deadline` in this module is a time on the event loop's clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

@@ -24,8 +24,6 @@ Source: Apache Kafka 4.2, `org.apache.kafka.common.internals.Topic`, `Replicatio
 `createPartitions` and `validateManualPartitionAssignment`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence

@@ -9,8 +9,6 @@ hides the short gap from it. The gap shows when the producer announces a partiti
 *verify* a write, which means that they ask the coordinator whether the partition belongs to the open transaction.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final

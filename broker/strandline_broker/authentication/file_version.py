@@ -1,7 +1,5 @@
 """Detects changes of the users file and the token file without reading them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

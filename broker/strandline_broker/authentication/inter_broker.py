@@ -16,8 +16,6 @@ Importing the SASL modules and deriving keys takes about 20 ms. This happens on 
 here and not in `security.users`, which imports cryptography.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import logging

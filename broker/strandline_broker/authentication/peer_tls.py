@@ -21,8 +21,6 @@ A rolling update therefore works in both directions. Once every broker has encry
 are rejected and existing ones are closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import logging

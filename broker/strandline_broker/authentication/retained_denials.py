@@ -5,8 +5,6 @@ learn of the two changes in the opposite order. A removed Deny rule is therefore
 a read of the passwords that began after the removal. The module does no I/O.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_cluster.access.acl import AclRule, Permission

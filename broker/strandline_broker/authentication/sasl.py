@@ -12,8 +12,6 @@ Users come from two sources. If both define a name, the cluster's user takes pre
   they are stored and how brokers are notified of changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -18,8 +18,6 @@ A result is called a *key record*. It has the same form in memory and in the cac
 `for` lets a broker ignore a cache that was written under another configuration.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -25,8 +25,6 @@ A user whose password was not restored stays in the record until it has a new pa
 may the name of a user that was just deleted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

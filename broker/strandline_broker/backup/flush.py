@@ -27,8 +27,6 @@ If a compacted topic sets `max.compaction.lag.ms` and its log was cleaned since 
 once, so that erased values leave the bucket. The flush of a deleted Cluster has no time for that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -8,8 +8,6 @@ changes just as often, because it includes the Leases. `DutyTable` therefore rem
 computes them again only if that slice has changed. See docs/design/control-loop.md#scale.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final
 

@@ -20,8 +20,6 @@ A commit is acknowledged before its markers are written. A leader therefore wait
 its target, and moves the target past their markers unless more transactions are open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import dataclass

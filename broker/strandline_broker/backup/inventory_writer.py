@@ -20,8 +20,6 @@ flush. The broker reads one byte of its inventory every 30 s, and starts a scrub
 inventory is not part of the cluster record, because the record's writer does not know what other leaders have stored.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING

@@ -16,8 +16,6 @@ written again. If the inventory itself vanishes, the bucket has probably lost mo
 of all led partitions at once. No client request waits for any of this.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING

@@ -22,8 +22,6 @@ A leader keeps the last snapshot of an earlier epoch if its `endOffset` is after
 check misses a loss if the elected replica has as many divergent records of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

@@ -27,8 +27,6 @@ A tail has the same steps, but pins nothing and stores another kind of part (doc
 Release, an attempt survives newer attempts of the other kind, so a broker can be in one attempt of each kind.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any, Protocol
 from uuid import UUID

@@ -10,8 +10,6 @@ Every broker has the same components:
 `RestorePoints` also receives the requests of other brokers from the inter-broker listener.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

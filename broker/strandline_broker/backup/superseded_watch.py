@@ -11,8 +11,6 @@ and reports a problem for as long as a successor runs. It does not stop any writ
 See docs/design/backup.md#restoring-from-the-manifest.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Final
 

@@ -4,8 +4,6 @@ The mark is an empty object, and not a field of the cluster record, because the 
 replace that record after a rollback. A mark that stays too long only makes a restore wait for the user's decision.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_cluster.formats import FORMAT_11

@@ -7,8 +7,6 @@ A broker does not save every use. A topic's line instead has a *reservation*, a 
 topic without saving it again. After a kill, the topic counts as used until that time.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

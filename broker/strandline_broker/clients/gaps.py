@@ -15,8 +15,6 @@ A new broker is no gap, because it has served nobody before. A gap applies to al
 broker's history can therefore concern any topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final

@@ -8,8 +8,6 @@ row is merged into an *overflow row*, which keeps the role and the listener. A l
 because of a limit. The time of a topic's last use is kept apart from its rows, and outlives them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum

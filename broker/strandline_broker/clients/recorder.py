@@ -11,8 +11,6 @@ does not hide a rare job. If the history cannot be saved, the file is removed, b
 complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

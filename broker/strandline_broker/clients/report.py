@@ -13,8 +13,6 @@ are lines of JSON arrays. The first element of a line says what follows:
 Other brokers, such as Apache Kafka's, return no such entries. Their silence never means that there are no clients.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -12,8 +12,6 @@ The build hook runs this file before Strandline is installed, so the file import
 compiles the scanner for the working tree.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import importlib.metadata

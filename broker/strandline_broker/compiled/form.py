@@ -4,8 +4,6 @@ Both forms behave the same and can share a cluster. The record scanner is compil
 C compiler (`strandline_protocol.scanner`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from strandline_broker.compiled.build import HOT_MODULES, IMPORT_ROOT, binary_path

@@ -11,8 +11,6 @@ Defaults for topic configurations (`retention.ms`, `min.insync.replicas`, `remot
 here. They apply to the whole cluster and belong in `Cluster.spec.config`.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re
@@ -64,8 +62,8 @@ RACK_AWARE_REPLICA_SELECTOR = "org.apache.kafka.common.replica.RackAwareReplicaS
 _BETWEEN_USERS = re.compile(r"(?<!\\);|,\s*(?=User:)")
 
 _REQUIRED = ("broker_id", "data_dir", "store")
-# The type to which a value is converted, by the text of its field's annotation.
-_TYPES: dict[str, type] = {"int": int, "int | None": int, "bool": bool, "str": str, "str | None": str}
+# The type to which a value is converted, by its field's annotation.
+_TYPES: dict[object, type] = {int: int, int | None: int, bool: bool, str: str, str | None: str}
 # Keys that belong in `Cluster.spec.config`, with their names there. They are known only to give a helpful error.
 _TOPIC_KEYS = {
     synonym.replace(".", "_"): config.name
@@ -1042,7 +1040,7 @@ class BrokerConfig(TieringConfig):
         configs = {}
         for entry in fields(self):
             spec = spec_of(entry.metadata)
-            type_name = _kafka_type(_TYPES[str(entry.type)], spec)
+            type_name = _kafka_type(_TYPES[entry.type], spec)
             name = spec.kafka or f"strandline.{entry.name.replace('_', '.')}"
             configs[name] = (_text(getattr(self, entry.name)), type_name, spec.doc, _text(entry.default))
         return configs
@@ -1211,7 +1209,7 @@ def parse_setting(spelling: str, raw: object) -> dict[str, object]:
     """Return {field name: value} for one setting. Raises ValueError with a user-facing message."""
     name = _field_name(spelling)
     entry = _FIELDS[name]
-    value = convert(name, _TYPES[str(entry.type)], spec_of(entry.metadata), raw)
+    value = convert(name, _TYPES[entry.type], spec_of(entry.metadata), raw)
     if value == "" and entry.default is None:
         return {name: None}  # an empty value unsets an optional key
     return {name: value}

@@ -11,8 +11,6 @@ form `NAME:PROTOCOL,...`. Certificate files are given as `NAME=value,...`, or as
 Source: Apache Kafka 4.2, `SocketServerConfigs.listenerListToEndPoints`, `KafkaConfig.validateValues`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -13,8 +13,6 @@ No rule assumes a commit interval, a group size or a stable client id. The watch
 `admin/diagnosis.py` judges them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import math

@@ -24,8 +24,6 @@ the request names their entries after the key `strandline.obstacles`. A broker n
 Each typed value is a JSON array of the type's fields. Later versions may append fields and add entries.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -9,8 +9,6 @@ To the shard, a request that has waited is only a late request, so its checks ap
 an addition of the same producer epoch, and only briefly, because they block their connection from the other broker.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from itertools import chain

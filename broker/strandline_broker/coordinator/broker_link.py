@@ -6,8 +6,6 @@ the caller cancels it, the link closes the connection, so a late response cannot
 request.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any
 

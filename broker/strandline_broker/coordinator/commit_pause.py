@@ -1,7 +1,5 @@
 """Parks commit requests before their decision, while a point or tail is cut (docs/design/backup.md#restore-points)."""
 
-from __future__ import annotations
-
 import asyncio
 
 

@@ -10,8 +10,6 @@ The group logic is in the `group` package. `GroupMemoryLimits` limits the memory
 Source: Apache Kafka 4.2, `GroupCoordinatorService`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import itertools

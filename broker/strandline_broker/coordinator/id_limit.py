@@ -5,8 +5,6 @@ id's request starts a *search*, which expires the oldest superseded ids until a 
 new ids get a retriable error meanwhile. They are rejected only if a recent search has found too little.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import logging

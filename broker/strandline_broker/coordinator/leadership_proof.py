@@ -15,8 +15,6 @@ The heartbeats of consumer groups and share groups use the same proof, but accep
 (`GroupShard._reply_when_confirmed`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final, cast
 

@@ -23,8 +23,6 @@ transaction gets its whole timeout again.
 Source: Apache Kafka 4.2, `CoordinatorLoaderImpl`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Protocol, cast

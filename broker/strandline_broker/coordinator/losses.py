@@ -19,8 +19,6 @@ Many methods take a set named `unavailable`. It collects the ids of leaders that
 steps of the same check or report do not wait for those leaders again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import TYPE_CHECKING, Final, NamedTuple

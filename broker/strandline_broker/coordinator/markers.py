@@ -19,8 +19,6 @@ one marker for each topic that has its name. A partition is skipped only if it w
 Source: Apache Kafka 4.2, `TransactionMarkerChannelManager`, `TransactionMarkerRequestCompletionHandler`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

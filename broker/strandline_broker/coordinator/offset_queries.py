@@ -15,8 +15,6 @@ A query has the form of a row in ListOffsets. Three ranges of timestamps are Str
 The offset to start from is encoded in the timestamp. For example, `COUNT_FROM - 42` counts the records from offset 42.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

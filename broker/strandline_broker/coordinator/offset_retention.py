@@ -9,8 +9,6 @@ skips records that its topic still has. Unless that setting is configured, such 
   groups cause no rejections and add little to the replay after a failover.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple

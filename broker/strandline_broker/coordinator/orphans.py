@@ -21,8 +21,6 @@ After an undelete, the check runs within 2 s. A producer of transaction version 
 time continues the orphan.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Lets a background task scan all of a coordinator's ids or groups without delaying requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from typing import Final

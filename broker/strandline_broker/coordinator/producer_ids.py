@@ -8,8 +8,6 @@ The ids are above those that earlier versions take from `ClusterState.next_produ
 exact as JSON numbers.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:

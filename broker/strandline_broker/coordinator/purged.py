@@ -11,8 +11,6 @@ Such a partition counts as purged when consistent lists show that neither a Part
 lists is called an *audit*. See docs/design/coordinators.md#transactions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -23,8 +23,6 @@ The timers of all shards are in one `timers.Timers`, and are cancelled with thei
 Source: Apache Kafka 4.2, `CoordinatorRuntime`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

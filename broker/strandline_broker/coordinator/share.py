@@ -10,8 +10,6 @@ from the controller, and callers retry until it exists.
 Source: Apache Kafka 4.2, `ShareCoordinatorService`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -11,8 +11,6 @@ are committed, so each broker gets several connections. The queues are independe
 Source: Apache Kafka 4.2, `PersisterStateManager`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

@@ -19,8 +19,6 @@ serve the group.
 Source: Apache Kafka 4.2, `GroupCoordinatorService`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -9,8 +9,6 @@ the topic id instead of the topic name. After a restore, the share coordinator r
 snapshot. The group coordinator recreates the groups, and needs the snapshots of all partitions for that.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ records. `runtime.CoordinatorRuntime` therefore creates a new `Slot`, with an em
 `PendingBatch` holds the responses that must wait until a batch of the shard is replicated.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """A ticket that lets a coroutine wait for the response of a coordinator's shard."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator
 from typing import Any

@@ -11,8 +11,6 @@ skipped, and are removed when they outnumber the timers.
 Timers run for at most a few milliseconds per loop iteration.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import logging

@@ -22,8 +22,6 @@ Three cases need care:
 Source: Apache Kafka 4.2, `AddPartitionsToTxnManager`, `ReplicaManager.handleProduceAppend`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

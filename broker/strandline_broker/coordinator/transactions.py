@@ -16,8 +16,6 @@ which makes the controller create it. Clients get COORDINATOR_NOT_AVAILABLE mean
 Source: Apache Kafka 4.2, `TransactionCoordinator`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

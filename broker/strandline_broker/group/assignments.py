@@ -1,7 +1,5 @@
 """Tells which partitions the members of a classic group or consumer group read, for the measurement of their progress."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple
 

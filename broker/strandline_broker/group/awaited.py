@@ -7,8 +7,6 @@ The coordinator adds an entry `strandline.activity.awaited.NUMBER` for each such
 (`coordinator.activity_report`). The value is a JSON array of the fields of `AwaitedMember`, which may grow.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 from collections.abc import Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ The two differ because many clients keep committing the same offset. Both are kn
 consumers assign their own partitions and never become members.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from strandline_broker.group.records import OffsetKey, OffsetValue

@@ -7,8 +7,6 @@ groups (KIP-848) and share groups (KIP-932).
 Source: Apache Kafka 4.2, `GroupCoordinatorConfig`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 DEFAULT_OFFSETS_RETENTION_MINUTES = 10_080

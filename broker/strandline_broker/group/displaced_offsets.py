@@ -12,8 +12,6 @@ A displaced offset is an ordinary entry of the `OffsetStore`, so snapshots, limi
 treat it like any hidden offset.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Protocol
 

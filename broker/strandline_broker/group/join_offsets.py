@@ -8,8 +8,6 @@ No client waits for a join offset, so it changes in memory first and is written 
 failover loses the record, the next coordinator notes the partition's end again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import islice
 

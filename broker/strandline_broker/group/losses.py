@@ -35,8 +35,6 @@ Commits must not wait for the partition's leader, so the counting happens afterw
 4. `LossLedger.settle` applies the table above, and `LossLedger.write` stores the changed counts in `__consumer_offsets`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice

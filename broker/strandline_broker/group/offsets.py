@@ -42,8 +42,6 @@ appends take the place of its timeline snapshots), `ClassicGroup` (`validateOffs
 `offsetExpirationCondition`), `GroupCoordinatorShard.cleanupGroupMetadata`; KIP-211.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple

@@ -14,8 +14,6 @@ this outcome is kept in an `Append`, which outlives the outbox. For example:
 The outcome is an input of its own, so callbacks receive a new outbox and must use that one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum, auto

@@ -13,8 +13,6 @@ The coordinator keeps a tracker for each assigned partition. A tracker covers on
 blamed for its predecessor. Record timestamps are not used, because producers choose them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 

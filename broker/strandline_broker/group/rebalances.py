@@ -9,8 +9,6 @@ Loops are therefore counted in *cycles*. A cycle starts when a member departs th
 when a member rejoins twice although no member has come or gone. Replacing every member once is one cycle, in any group.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

@@ -20,8 +20,6 @@ with optional tagged fields.
 Source: Kafka 4.2, `GroupCoordinatorRecordHelpers`, `OffsetCommitKey/Value.json`, `GroupMetadataKey/Value.json`.
 """
 
-from __future__ import annotations
-
 import struct
 from functools import lru_cache
 from typing import NamedTuple

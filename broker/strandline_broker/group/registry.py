@@ -20,8 +20,6 @@ that deletion fails, the old group cannot simply return. It becomes the *predece
 the new group's creation fails as well.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

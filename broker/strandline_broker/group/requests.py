@@ -11,8 +11,6 @@ JoinGroup, SyncGroup, Heartbeat and LeaveGroup make up the classic protocol. Con
 (KIP-932) each have a single heartbeat request instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -20,8 +20,6 @@ pending append, even if the request itself writes nothing. If a heartbeat's grou
 only has to prove the leadership.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping

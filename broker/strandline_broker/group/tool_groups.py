@@ -5,8 +5,6 @@ pass between two runs, and a run without that progress would repeat its work. Th
 end with their topic, or when a user deletes the group.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from strandline_cluster.settings.mirroring import is_copier_group_of

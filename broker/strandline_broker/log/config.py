@@ -10,8 +10,6 @@ defaults are Kafka's, except for the settings of mirrors, which only Strandline 
 Source: Kafka `LogConfig`, `TopicConfig`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any
@@ -194,16 +192,15 @@ def _parse_set(text: str) -> frozenset[str]:
     return frozenset(part.strip() for part in text.split(",") if part.strip())
 
 
-# The keys are the annotations of the fields of `LogConfig`, which are strings because of the `__future__` import.
-_PARSER_BY_TYPE: dict[str, Callable[[str], Any]] = {
-    "int": int,
-    "float": float,
-    "str": str,
-    "bool": _is_true,
-    "bool | None": _is_true,
-    "frozenset[str]": _parse_set,
+_PARSER_BY_TYPE: dict[object, Callable[[str], Any]] = {
+    int: int,
+    float: float,
+    str: str,
+    bool: _is_true,
+    bool | None: _is_true,
+    frozenset[str]: _parse_set,
 }
 # The field's type selects the parser, so supporting another setting only requires adding a field.
 _PARSER_BY_FIELD = {
-    setting.name: _PARSER_BY_TYPE[str(setting.type)] for setting in fields(LogConfig) if setting.init
+    setting.name: _PARSER_BY_TYPE[setting.type] for setting in fields(LogConfig) if setting.init
 }

@@ -36,8 +36,6 @@ in order (docs/design/log.md#the-event-loop-never-waits-for-the-disk). `open`, `
 Source: Kafka `UnifiedLog` (`appendAsFollower`, `roll`, `truncateTo`, `truncateFullyAndStartAt`), `LogSegment.shouldRoll`.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import struct

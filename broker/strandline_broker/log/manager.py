@@ -11,8 +11,6 @@ exception, several threads may call `open_or_create` or `close_logs` for differe
 loop.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -17,8 +17,6 @@ Inside a log's directory, a segment's files are named after its first offset, su
 Source: Kafka `LogFileUtils`, `LocalLog.parseTopicPartitionName`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING
 

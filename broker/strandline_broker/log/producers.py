@@ -59,8 +59,6 @@ expects one entry keeps the producer's last, so it loads the same state as from 
 Source: Kafka `ProducerStateManager.truncateAndReload`, `UnifiedLog.rebuildProducerState`.
 """
 
-from __future__ import annotations
-
 import logging
 import struct
 from collections import OrderedDict

@@ -39,8 +39,6 @@ Source: Kafka `LogLoader` (`load`, `removeTempFilesAndCollectSwapFiles`), `LogSe
 `UnifiedLog.rebuildProducerState`.
 """
 
-from __future__ import annotations
-
 import logging
 from bisect import bisect_right
 from dataclasses import dataclass, replace

@@ -16,8 +16,6 @@ Lease again.
 time, `LeaseThread` renews the stored Lease unchanged, so that a busy broker is not declared dead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -18,8 +18,6 @@ ClusterState together. A retired broker therefore neither leads nor follows, eve
 cannot acknowledge a record that its removal would lose.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_cluster.views.lazy_partitions import may_list

@@ -5,8 +5,6 @@ browser, the front end requests `/v1/session` to learn which of the two it is ta
 the cluster, so they need no authentication.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from pathlib import Path

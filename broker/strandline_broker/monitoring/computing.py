@@ -4,8 +4,6 @@ The loop's default pool also reads the volume for uploads, and serves a bucket t
 fill that pool just when the metrics are needed. Monitoring therefore has its own threads, which never do I/O.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -28,8 +28,6 @@ A group whose offsets in a topic are all dormant may be abandoned, or an autosca
 lag is reported apart from the others, so that it fires no alert but can still start a consumer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import logging

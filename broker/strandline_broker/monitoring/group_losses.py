@@ -12,8 +12,6 @@ group's loss in a partition has two parts, which depend on its start offset:
 Different brokers may report the two parts, so a share group's total is the sum over all brokers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple

@@ -14,8 +14,6 @@ The server shares its event loop with the Kafka clients, so it limits what its o
   connections could lock out the liveness and readiness probes of Kubernetes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

@@ -8,8 +8,6 @@ traffic counters, and the measured load is divided in proportion. For example, i
 third of the estimated work, that replica is reported with a load of 0.2.
 """
 
-from __future__ import annotations
-
 import heapq
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final

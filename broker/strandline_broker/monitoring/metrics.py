@@ -16,8 +16,6 @@ Metrics are labelled by topic instead of partition, so that a broker with ten th
 prometheus_client is slow to import, so a broker imports this module only after its Kafka listeners are up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import accumulate

@@ -24,8 +24,6 @@ It also serves two detail views from here, both of which query the partitions' l
 `Overview.deliveries`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import logging

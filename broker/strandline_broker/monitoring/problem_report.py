@@ -19,8 +19,6 @@ A group also has `subjects` if its oldest problem has any, such as the host name
 Deleted topics are left out of everything but `move_report`. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final

@@ -5,8 +5,6 @@ outlast a scrape, which would then lose all metrics of the broker. It therefore 
 only briefly for that task, and then uses the previous result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final

@@ -11,8 +11,6 @@ and offsets in the bucket. Records that are not uploaded yet are called *unprote
 This module does no I/O and reads no clock. The caller passes the time.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID

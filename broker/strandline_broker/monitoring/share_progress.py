@@ -9,8 +9,6 @@ and updates them in rotation. The caller calls `refresh`, which reads as many as
 If a summary was not due or its read failed, the previous one is used, so a lag may be slightly out of date.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

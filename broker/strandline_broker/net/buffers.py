@@ -37,8 +37,6 @@ so that no kind of request can starve another:
 straight from the log's files with sendfile.
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 from collections import deque

@@ -12,8 +12,6 @@ Such a problem never makes the cluster's `Ready` condition False, because any ho
 most of these failures without authenticating. See docs/design/control-loop.md#status-from-outcomes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from enum import Enum, auto

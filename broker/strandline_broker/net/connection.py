@@ -54,8 +54,6 @@ Handlers may use a connection's public attributes, `throttle`, `resume`, `run_in
 `flush_collected`, `unmute`, `drain` and `completed` are internal to this package.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

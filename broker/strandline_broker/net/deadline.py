@@ -13,8 +13,6 @@ assignment. The timer may therefore fire too early, and checks what to do:
     time 32             the timer fires and calls `expired`
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING
 

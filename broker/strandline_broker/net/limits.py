@@ -17,8 +17,6 @@ Eviction keeps idle connections from locking real clients out. Evicting only sta
 when many real clients connect at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The server and its connections update one `NetMetrics` object on the event loop'
 request, so the values are plain attributes. The monitoring package reads them when Prometheus requests `/metrics`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from enum import StrEnum
 from typing import Final

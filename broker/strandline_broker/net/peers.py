@@ -30,8 +30,6 @@ The socket is watched for reading in both open states. A request thus needs no c
 is noticed even while the connection is idle.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import logging

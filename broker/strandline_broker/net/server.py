@@ -16,8 +16,6 @@ An established connection has no timer for its timeouts, because resetting a tim
 request. Periodic checks instead find the connections that are idle, too slow, or overdue for closing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -12,8 +12,6 @@ A listener gets its certificate from a `TlsSource`. `ReloadingContext` is the so
 files change, new connections use the new certificate, and established connections are unaffected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

@@ -32,8 +32,6 @@ heartbeats overtake its fetches. A client is a combination of address, principal
 large response takes no turn, and is limited to 4 MiB per connection and pass.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import deque

@@ -4,8 +4,6 @@ A cloud charges for the bytes between its zones, which are the brokers' racks. T
 an address. A peer's Fetch request can also reveal its rack, because it names a follower or a consumer's `client.rack`.
 """
 
-from __future__ import annotations
-
 from ipaddress import IPv6Address, ip_address
 from typing import TYPE_CHECKING
 

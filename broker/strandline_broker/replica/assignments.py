@@ -14,8 +14,6 @@ A cluster state must be on the broker's disk before it takes effect, so the repl
    a new role (leader or follower).
 """
 
-from __future__ import annotations
-
 import operator
 from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple

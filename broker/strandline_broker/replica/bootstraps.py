@@ -14,8 +14,6 @@ The fetcher, which copies partitions from one leader, then stops fetching the pa
 read runs in a task of its own, so the other partitions do not wait for the bucket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING

@@ -30,8 +30,6 @@ so that every follower starts over. No replica removes tombstones or markers whi
 that an earlier version cleaned, both offsets start at the cleaner's checkpoint.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -12,8 +12,6 @@ to zstd.
 See docs/design/network.md#compressed-replication.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from typing import TYPE_CHECKING, Final

@@ -29,8 +29,6 @@ stops counting the move toward `reassignment.max.partitions`. A broker with a re
 replica waits, so a rolling update restarts no other broker.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto

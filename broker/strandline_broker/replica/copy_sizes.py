@@ -15,8 +15,6 @@ This extension of ListOffsets is served on the inter-broker listener only. It re
 The request uses the id because a deleted topic is replicated until it is purged, but can no longer be found by its name.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.log.segments.scan import CorruptBatch

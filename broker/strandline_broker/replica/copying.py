@@ -22,8 +22,6 @@ The limit does not apply to:
 This module does no I/O. Times are arguments, in seconds of one monotonic clock.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from itertools import pairwise
 from math import sqrt

@@ -20,8 +20,6 @@ This module does no I/O. Times are arguments, in seconds of one monotonic clock.
 docs/design/tiering.md#reading-limits-faults.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

@@ -29,8 +29,6 @@ the requests for a while. A Fetch lists only the partitions that have changed si
 (`replica.follower_session`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -10,8 +10,6 @@ the leader is to forget.
 If the leader does not create a session, every request is a full request. Source: Apache Kafka, `FetchSessionHandler`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 if TYPE_CHECKING:

@@ -25,8 +25,6 @@ list of replicas outside the ISR that may still be elected (KIP-966).
 and the epoch is not below the old log's.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Final
 from uuid import UUID

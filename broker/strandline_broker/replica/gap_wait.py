@@ -23,8 +23,6 @@ fetch gets KAFKA_STORAGE_ERROR if it overlaps a transaction that was open at the
 OFFSET_NOT_AVAILABLE.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from typing import TYPE_CHECKING, Final, NamedTuple

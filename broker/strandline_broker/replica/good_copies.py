@@ -13,8 +13,6 @@ it returns only committed records. Each batch must have a valid checksum, and th
 batch's offset. An offset and a leader epoch identify a record, so this proves that the batch is the one that was damaged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import struct

@@ -26,8 +26,6 @@ members. `isr-attempts.json` is replaced atomically and contains one JSON object
     {"version": 1, "attempts": [{"topicId", "partition", "state"}]}
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, NamedTuple

@@ -34,8 +34,6 @@ applied it, so broker 3 could be elected at any moment. From the attempt on, no 
 removes a member that lacks committed records. `Leadership.lagging` has the details.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 

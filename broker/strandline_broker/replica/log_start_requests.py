@@ -4,8 +4,6 @@ The partition wakes all requests whenever a log start offset, the ISR or its rol
 checks its own offset, and waits again if necessary.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 

@@ -22,8 +22,6 @@ A deleted topic can be undeleted until it is purged. In the meantime its partiti
 (docs/design/log.md#hidden-partitions). They have the same roles as visible ones, but no client request reaches them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import dataclass

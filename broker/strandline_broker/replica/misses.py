@@ -20,8 +20,6 @@ librdkafka does not do. A consumer that seeks backwards lowers the count of skip
 before the end of the jump.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 MAX_MISSES: Final = 64

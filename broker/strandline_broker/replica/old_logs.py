@@ -30,8 +30,6 @@ If a leader lacks records below its follower's high watermark, the first matchin
   opens such a directory, which stays until an administrator removes it or its topic is purged.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple

@@ -12,8 +12,6 @@ A log that cannot be opened does not affect the others. `UnopenedLogs` schedules
 A hidden partition is replicated too.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

@@ -39,8 +39,6 @@ makes them durable. Truncations and new log start offsets complete in threads
 expressions, such as that of `replicated_end`, to save a call.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from enum import Enum

@@ -4,8 +4,6 @@ Compiled code calls methods directly, so a test cannot wrap those of `Partition`
 instead. A broker in production has no probe, and pays one comparison with None at each place that would call it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

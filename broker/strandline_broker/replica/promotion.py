@@ -14,8 +14,6 @@ A mirror of a promoted topic cannot tell the copied producer `2^62 + n` from thi
 therefore makes producer `n` retry while producer `2^62 + n` has an open transaction.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING
 

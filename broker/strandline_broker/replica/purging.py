@@ -18,8 +18,6 @@ in three steps:
 3. The next `purge` deletes the log, if the view still has that state.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -8,8 +8,6 @@ The partition's leader therefore adds up the record counts in the batch headers,
 reads a limited number of headers, so its result also says at which offset it stopped.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -19,8 +19,6 @@ the broker crashes in between. A mix of old and new segments could have a value 
 records without their marker. Afterwards, the cleaner treats the whole log as not yet compacted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from functools import partial

@@ -9,8 +9,6 @@ chunking and caching (docs/design/tiering.md#reading-limits-faults). No method b
 slow as the bucket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 

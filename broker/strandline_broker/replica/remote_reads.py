@@ -23,8 +23,6 @@ At most `CONCURRENCY` reads run and `MAX_WAITING` are queued; further partitions
 cache has room for all results, because slow consumers would otherwise evict each other's records before they fetch them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import OrderedDict

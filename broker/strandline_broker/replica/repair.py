@@ -29,8 +29,6 @@ ISR, so that one replica is copied at a time. A replica that cannot open its log
 report of a loss.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import dataclass, field

@@ -9,8 +9,6 @@ most repeats. Healthy consumer groups also fetch the same offsets as each other,
 therefore runs at most one check per `CHECK_INTERVAL_S`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final

@@ -8,8 +8,6 @@ The cluster state shows both kinds alike, as replicas outside the ISR. The broke
 file on the volume. Without that file, a restart would end their wait, and the copies could fill the volume.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Final
 from uuid import UUID

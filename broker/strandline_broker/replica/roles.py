@@ -26,8 +26,6 @@ The first row that applies decides:
 `replica.old_logs` explains lost and proven logs, and `replica.former_copies` explains deleted replicas.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@ Hidden partitions are missing from `by_key`, `find`, `partition` and iteration, 
 why, and where to go.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from typing import TYPE_CHECKING

@@ -9,8 +9,6 @@ This module does no I/O. Times are arguments, in seconds of one monotonic clock.
 whereas this module uses a token bucket.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -20,8 +20,6 @@ their objects. If the bucket has lost a range of offsets, the leader guards that
 keeps its local copy.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.log.config import LONG_MAX

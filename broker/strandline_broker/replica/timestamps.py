@@ -4,8 +4,6 @@ The bucket is searched only below the start of the local log. That boundary can 
 the bucket, because local retention deletes uploaded segments. Each lookup orders its searches so that it misses no record.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 from strandline_broker.replica.remote import OffsetAt, RemoteError

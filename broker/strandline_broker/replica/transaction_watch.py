@@ -7,8 +7,6 @@ the latest. If a transaction stays open longer, its coordinator is unavailable o
 The age is measured from when this leader first saw the transaction, because clients choose the record timestamps.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 

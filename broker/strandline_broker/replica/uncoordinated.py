@@ -14,8 +14,6 @@ Until its promotion, a mirrored topic *follows* the mirror and gets its markers 
 The functions that write a marker raise KafkaError(KAFKA_STORAGE_ERROR).
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING
 

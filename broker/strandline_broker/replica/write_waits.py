@@ -3,8 +3,6 @@
 A wait begins with the append. Quotas and disk pressure delay a request before its append, so they add nothing.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.net.metrics import Durations

@@ -12,8 +12,6 @@ deadlock, the broker holds a provisional Lease, which announces that it has no v
 docs/design/cluster.md#the-newest-view-is-written-back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -10,8 +10,6 @@ which is always so if the broker has no copy. The functions do no I/O. See
 docs/design/cluster.md#stamps-show-which-copy-is-old.
 """
 
-from __future__ import annotations
-
 from strandline_cluster.model import BrokerLease, ClusterState, PartitionSet
 from strandline_cluster.views.lazy_partitions import LazyPartitions
 

@@ -23,8 +23,6 @@ was restored. A broker that starts without the store serves from its saved view,
 to be old.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -8,8 +8,6 @@ that time.
 Leases remain accessible, because brokers use them to show that they are alive and to coordinate the recovery.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Sequence
 
 from strandline_cluster.model import LEASE, Object

@@ -24,8 +24,6 @@ The outcome depends on what an overruled broker can have done:
   logs to `-diverged`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 from itertools import zip_longest

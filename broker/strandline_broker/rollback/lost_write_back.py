@@ -12,8 +12,6 @@ Every broker therefore writes its copies, and marks them with the incident. A co
 same mark, so the newest one remains in the end. No broker acts on an intermediate copy, because all views are frozen.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Iterator

@@ -16,8 +16,6 @@ and publishes its incident and phase in the ClusterState. Each frozen broker tak
 The participant polls the ClusterState, because a watch of a restored store may hang. Every step is repeatable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

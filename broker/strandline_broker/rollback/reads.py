@@ -6,8 +6,6 @@ cannot do so, because it compares the view with the store, and because a watch o
 Every function raises Unavailable if the store cannot be reached.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from strandline_cluster.model import (

@@ -10,8 +10,6 @@ The stamp advances with every write of the Lease, and twice more at a clean stop
 renewals repeat the value while the disk fails. A new volume continues from its Lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

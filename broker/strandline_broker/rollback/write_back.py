@@ -23,8 +23,6 @@ The store ends up with these objects:
 - The view's ClusterState, with the higher bucket stamp and producer id block, and the store's phase of a suspension.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Iterator, Mapping

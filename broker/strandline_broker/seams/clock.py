@@ -6,8 +6,6 @@ time as its clock.
 All parts of a broker share one `AgreedClock`. Stamp with `now_ms`, and compare with `earliest_ms` before deleting by age.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Final, Protocol
 

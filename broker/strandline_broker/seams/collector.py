@@ -1,7 +1,5 @@
 """Tuning of Python's garbage collector, whose defaults suit programs with few long-lived objects."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

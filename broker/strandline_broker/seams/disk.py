@@ -19,8 +19,6 @@ broker's event loop makes such a call. `log.disk.cold_reads` uses `is_cached` an
 only what is in memory.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol

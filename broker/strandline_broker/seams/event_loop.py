@@ -16,8 +16,6 @@ with. `seams.scheduler` has the part that runs in every pass. Tests and the simu
 so no code may depend on these differences.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import selectors

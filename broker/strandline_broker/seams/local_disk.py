@@ -7,8 +7,6 @@ A file is closed when its last reference is dropped. Closing a deleted file free
 background thread closes such files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -7,8 +7,6 @@ Only the code that assembles a process, and tests, create a `LocalNetwork`. All 
 `seams.network`, so that it also runs on a simulated network.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -7,8 +7,6 @@ Unlike CPU time, busy time includes the waits for a processor that a CPU limit o
 `python -m benchmarks.load_signals` compares both.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import selectors

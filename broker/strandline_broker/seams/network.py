@@ -9,8 +9,6 @@ socket rather than an asyncio transport, because the broker must control which b
 and how it coalesces writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Protocol
 

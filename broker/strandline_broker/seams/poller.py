@@ -1,7 +1,5 @@
 """Polls an epoll instance directly, which saves translating each event into the objects of the `selectors` module."""
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, Final
 

@@ -4,8 +4,6 @@ Only the interpreter checks whether another thread is waiting for the GIL. A com
 the event loop until it ends, unless it runs some interpreted code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 

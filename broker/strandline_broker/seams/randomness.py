@@ -1,7 +1,5 @@
 """The randomness seam: a `random.Random` that is seeded in tests and backed by the operating system in production."""
 
-from __future__ import annotations
-
 import random
 import uuid
 

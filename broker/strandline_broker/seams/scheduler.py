@@ -4,8 +4,6 @@
 to a subclass of asyncio's loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -9,8 +9,6 @@ the file's cached pages without any descriptor. The size of the steps, `STEP_BYT
 See docs/design/log.md#the-event-loop-never-waits-for-the-disk.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import time

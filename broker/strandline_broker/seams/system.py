@@ -9,8 +9,6 @@ Features are detected one by one, because sandboxes, old kernels and some builds
 `strandline_tiered.stores.file_sync` has the sync of one file. `make test-portable` runs the fallbacks.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

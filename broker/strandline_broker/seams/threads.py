@@ -10,8 +10,6 @@ A thread that runs Python code competes with the event loop for the GIL. The loo
 may then wait a whole *switch interval* to get it back. `quick_switches` and `sharing_gil` shorten that wait.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

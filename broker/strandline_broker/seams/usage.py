@@ -1,7 +1,5 @@
 """Reads how much of the machine this process has used. Tests on virtual time supply their own numbers."""
 
-from __future__ import annotations
-
 import resource
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Two ways in which a task lets other tasks run: it waits for an event with a timeout, or it pauses during a long loop."""
 
-from __future__ import annotations
-
 import asyncio
 
 

@@ -13,8 +13,6 @@ a new instance, so callers that cache decisions can invalidate them by comparing
 Source: Apache Kafka 4.2, `StandardAuthorizerData`, `Authorizer.authorizeByResourceType`.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from collections.abc import Iterable
 

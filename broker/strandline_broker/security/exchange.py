@@ -16,8 +16,6 @@ An exchange does no I/O, and must not be used after its final outcome. No outcom
 Source: RFC 4422.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -7,8 +7,6 @@ dot: `*.example.com` matches `a.example.com`, but not `a.b.example.com`. This mo
 Source: RFC 6125, section 6.4.
 """
 
-from __future__ import annotations
-
 import functools
 import ipaddress
 

@@ -23,8 +23,6 @@ so a caller gains nothing that it did not already have.
 Source: RFC 7628, RFC 7519, RFC 7523, KIP-255, KIP-768; Kafka's `OAuthBearerSaslServer`.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import re

@@ -11,8 +11,6 @@ thread. An unknown name runs the same derivation, so that timing does not reveal
 Source: RFC 4616; Kafka's `PlainSaslServer`, whose error messages are reused.
 """
 
-from __future__ import annotations
-
 from strandline_broker.security.exchange import Check, Failure, Outcome, Success
 from strandline_broker.security.users import (
     MAX_NAME_BYTES,

@@ -16,8 +16,6 @@ Java 17.0.15 also decodes BMPString and TeletexString values as if they were UTF
 the name of another subject: the BMPString U+6162 reads as `ab`. Such a spelling matches Deny rules only.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 

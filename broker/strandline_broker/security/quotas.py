@@ -26,8 +26,6 @@ Source: Apache Kafka 4.2, `ClientQuotaManager`, `QuotaUtils`, `Rate`, `TokenBuck
 monotonic clock.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple

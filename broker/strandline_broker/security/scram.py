@@ -25,8 +25,6 @@ Both classes are pure. No `repr` or error message includes a secret.
 Source: RFC 5802, RFC 7677; Kafka's `ScramSaslServer`, `ScramMessages`.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

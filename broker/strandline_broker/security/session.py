@@ -21,8 +21,6 @@ The state machine is pure. The caller supplies the time (monotonic seconds) and 
 Source: KIP-43, KIP-152, KIP-368; Kafka's `SaslServerAuthenticator`, `KafkaChannel.maybeBeginServerReauthentication`.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ A fetch names no group. Clients are therefore identified by their client id and 
 A tenant's pauses are also kept under its namespace, because its users must not see those of other clients.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from dataclasses import dataclass, field
 from itertools import product

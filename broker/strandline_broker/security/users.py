@@ -34,8 +34,6 @@ Source: RFC 5802 section 3, RFC 7677, RFC 4013 (SASLprep), RFC 3454 (stringprep)
 `ScramMechanism`.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

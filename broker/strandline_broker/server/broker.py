@@ -21,8 +21,6 @@ Each larger part has a module of its own in this package, such as `replication`,
 A `Broker` does not need its own process, so tests run several in one event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -9,8 +9,6 @@ state or serves a request. `start` creates the others, once the broker holds its
 The order of shutdown is in `Broker.stop`, because these services stop between the steps of other components.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_broker.backup import superseded_watch

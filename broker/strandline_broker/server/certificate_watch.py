@@ -13,8 +13,6 @@ The check also warns of a certificate that is not valid for its listener's adver
 because some clients do not check the name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

@@ -14,8 +14,6 @@ On a real disk, a cleaner does its work in a child process. A simulated disk exi
 then stays here.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final
 

@@ -11,8 +11,6 @@ check with the transaction's coordinator, which may run on another broker.
 The share coordinator is imported and created on first use, so that a cluster without share groups does not pay for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -10,8 +10,6 @@ leaders, measures the volume, and lets `CopyRoom` decide. Without new replicas, 
 docs/design/log.md#room-for-new-replicas.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -22,8 +22,6 @@ its deadline to eight times the duration of a trial write, which ends its stall.
 writes become faster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Final

@@ -20,8 +20,6 @@ leadership would not help.
 Kafka instead takes a log directory offline at the first failed write, until the broker restarts (KIP-112).
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

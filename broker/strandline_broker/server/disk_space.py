@@ -17,8 +17,6 @@ This module does not run without a bucket, because waiting would free no space. 
 full (ADR 0010).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, cast

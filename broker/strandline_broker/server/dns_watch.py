@@ -5,8 +5,6 @@ already fail. On Kubernetes, the watch therefore also looks up the brokers' head
 the broker's own is in /etc/hosts, and lookups of another would keep an address in DNS caches that a restart outdates.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -12,8 +12,6 @@ At startup the broker waits briefly for this file. `follow` announces later chan
 Values that the file omits stay as configured. A missing, empty or invalid file changes nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -12,8 +12,6 @@ If the leader is full too, a full follower may complete its minimum ISR, because
 watermark.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

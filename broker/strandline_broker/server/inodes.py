@@ -10,8 +10,6 @@ free, both begin by removing the producer snapshots that only shorten a replay.
 See docs/design/log.md#costs-do-not-grow-with-age.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, cast

@@ -9,8 +9,6 @@ So it is created after `SLOW_SYNCS_FOR_RING` small syncs during which three quar
 Without a ring, every log is synced directly, which is slower but just as safe. Nothing therefore waits for this module.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

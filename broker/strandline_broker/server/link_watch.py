@@ -10,8 +10,6 @@ as a problem once it spans `REPORT_AFTER_S` and has `MIN_FAILED_CHECKS` attempts
 docs/design/control-loop.md#status-from-outcomes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final

@@ -12,8 +12,6 @@ A client that cannot connect sends no request, so the counts of error responses 
 See docs/design/control-loop.md#status-from-outcomes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

@@ -3,8 +3,6 @@
 Kafka brokers can have several log directories. A Strandline broker has exactly one, which holds all its replicas.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import TYPE_CHECKING, cast

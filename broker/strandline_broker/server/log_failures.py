@@ -16,8 +16,6 @@ from every ISR (docs/design/cluster.md#log-generations-and-election-eligibility)
 the process continues without that log, because a restart would reuse the old generation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING

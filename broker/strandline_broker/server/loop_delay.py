@@ -1,7 +1,5 @@
 """Measures how long ready work waits for the event loop, which every request of the broker shares."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -7,8 +7,6 @@ A stored Lease does not prove that its broker runs. A crashed broker leaves its 
 brings old Leases back. Only a *renewal* counts, so the start waits for up to one lease duration if it finds such a Lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final

@@ -13,8 +13,6 @@ unwritable, and leaders that do not respond to this broker's fetches. It also dr
 left the broker.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final
 

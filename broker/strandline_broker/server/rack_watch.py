@@ -1,7 +1,5 @@
 """Reports the racks in `rack_subnets` that no broker has. A misspelled rack would otherwise show only on the bill."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.problems import Kind

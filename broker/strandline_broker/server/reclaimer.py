@@ -17,8 +17,6 @@ A coordinator's large load also freezes all objects, including the archivers of 
 archiver is a cycle, so such a failover leaves them behind when those leaderships end.
 """
 
-from __future__ import annotations
-
 import gc
 from typing import TYPE_CHECKING, Final
 

@@ -13,8 +13,6 @@ renewal carries any update that was cancelled. Once a successor holds the Lease,
 process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -18,8 +18,6 @@ the last stop. During shutdown, `hand_over` waits until other brokers have taken
 they can.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from functools import partial

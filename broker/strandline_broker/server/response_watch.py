@@ -8,8 +8,6 @@ error responses to `ResponseWatch`, which reports a pair of API and error code o
 requests, whose failures are known only by API and error code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Starts the SASL service of a broker's listeners, and connects it to the broker's tasks and connections."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_broker.net.metrics import CloseReason

@@ -11,8 +11,6 @@ which restarts often still reaches all partitions in the end. The scrub only fin
 `replica.repair` replaces them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final

@@ -15,8 +15,6 @@ still there at a later check therefore stands for work that has not moved. There
 A broker with a stalled disk reports a problem and counts as unwritable, so that other brokers take over.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

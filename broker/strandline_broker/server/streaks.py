@@ -11,8 +11,6 @@ For example, a counter that grows at the checks at 0, 10 and 20 s has a lasting 
 at a single check does not. See also docs/design/control-loop.md#status-from-outcomes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass
 

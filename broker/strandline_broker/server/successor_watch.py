@@ -11,8 +11,6 @@ docs/design/cluster.md#epochs.
 The broker neither saves that successor nor follows it. A broker whose view is frozen seeks no successor.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

@@ -9,8 +9,6 @@ The broker calls `Upkeep.start` once, which schedules four independent jobs:
 - Write the offset checkpoints, the files from which the next start learns offsets such as the high watermarks.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final
 

@@ -18,8 +18,6 @@ Create the `ViewFollower` before the view starts, so that it misses no change, a
 applied.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -23,8 +23,6 @@ anything else on the volume. It recovers the logs before it decides the log gene
 the last stop was clean. It saves the generation before the broker announces it to the cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

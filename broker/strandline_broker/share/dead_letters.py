@@ -12,8 +12,6 @@ The admin API checks suitability when a group is configured. A partition's leade
 because topics and tenants can change afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

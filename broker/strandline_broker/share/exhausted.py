@@ -13,8 +13,6 @@ No exhausted offset ever leaves the list this way. The list is passed around in 
 which does not change it costs only a copy of a few kilobytes.
 """
 
-from __future__ import annotations
-
 import base64
 import heapq
 from collections.abc import Iterable, Sequence

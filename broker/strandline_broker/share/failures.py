@@ -1,7 +1,5 @@
 """Counts the records that a share group has failed to process, or to acknowledge in time."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -14,8 +14,6 @@ record, for the group's dead-letter topic, that reports such a failed record. `s
 Source: Apache Kafka 4.4; KIP-1191. Kafka 4.4 copies no headers, and has no `__dlq.strandline.*` headers.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

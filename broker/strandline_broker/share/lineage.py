@@ -24,8 +24,6 @@ Three cases can still skip records, and each needs a loss of data first:
    partition counts as added.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

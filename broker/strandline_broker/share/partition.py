@@ -37,8 +37,6 @@ delivery limit is used. The last attempt has one record.
 Source: Apache Kafka 4.2, `SharePartition`, `InFlightState`; KIP-932, KIP-1206, KIP-1222.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from bisect import bisect_right

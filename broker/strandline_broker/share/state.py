@@ -14,8 +14,6 @@ The last two reach the share coordinator through a `ShareStateStore`.
 Source: Apache Kafka 4.2, `Persister`, `PersisterStateBatch`, `RecordState`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple, Protocol

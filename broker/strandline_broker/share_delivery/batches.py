@@ -16,8 +16,6 @@ of the response.
 `PartitionReader.read_batches` is a second entry point. It copies the batches of given offsets, for dead letters.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import struct

@@ -13,8 +13,6 @@ These counts are kept in memory since the broker's start, and outlive the loaded
 too. Once a count did not fit, the queries return None for "unknown" instead of a number that is too low.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID

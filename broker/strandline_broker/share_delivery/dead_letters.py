@@ -16,8 +16,6 @@ share partitions of a broker write letters at a time, and the others wait for th
 only during a turn, so an unavailable target keeps no records in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from functools import partial

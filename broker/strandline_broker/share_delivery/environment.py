@@ -7,8 +7,6 @@ It also looks up the settings of a share group. A group's own config takes prece
 lookup reads the current cluster state, because an administrator can change a group's configs at any time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field

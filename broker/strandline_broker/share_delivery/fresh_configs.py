@@ -9,8 +9,6 @@ for a letter. It also does so before it stores a new failure without a letter, b
 s, so that a queue never depends on the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

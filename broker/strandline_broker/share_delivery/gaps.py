@@ -11,8 +11,6 @@ the delivery back, decodes the batches in a thread, and archives the gaps that i
 `SharePartitionLeader` does this only for groups with a dead-letter topic, and only where the log can have gaps.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from bisect import bisect_left

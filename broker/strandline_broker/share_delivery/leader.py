@@ -27,8 +27,6 @@ write is rejected, however. An empty write therefore also *verifies* that the lo
 leader does that for each new share session, which is a member's series of fetches on this broker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -10,8 +10,6 @@
 Both store a changed state before they return it, so that a later leader continues from the same offset.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from typing import TYPE_CHECKING, Final

@@ -6,8 +6,6 @@ broker does, the batch is appended directly. Otherwise it is sent to the leader 
 `BrokerProducer` makes one attempt and checks no ACLs. The caller must authorize the write and retry after a failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from functools import partial

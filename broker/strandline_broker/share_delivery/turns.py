@@ -10,8 +10,6 @@ from delaying healthy groups:
 - In each queue, a group has at most one turn at a time, so its other partitions cannot occupy the remaining turns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -10,8 +10,6 @@ archiver takes it through these steps:
 See docs/design/tiering.md#claim-then-read-write-then-look.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from functools import partial

@@ -32,8 +32,6 @@ The archiver delegates to these parts. They own their state, and have no referen
 | `ForeignManifests` | protects the records from a manifest that another copy of the cluster has written |
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import replace

@@ -5,8 +5,6 @@ damaged objects, a `BucketRepair`, which replaces them, and a `BucketMerger`. Th
 depend on this protocol instead of the class. That avoids an import cycle and shows how much of the archiver they rely on.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:

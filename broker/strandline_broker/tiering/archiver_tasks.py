@@ -4,8 +4,6 @@ A leadership can end during any `await`, and its tasks are cancelled only a litt
 `has_ended` before it changes the partition.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING

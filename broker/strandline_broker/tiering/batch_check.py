@@ -15,8 +15,6 @@ An object can be large, so the check takes the log in chunks, which may end in t
 `BatchCheck.feed` and `BatchCheck.end` raise FormatError for an invalid log. A wrong index raises WrongIndex at the end.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_protocol.batch import HEADER_SIZE, MAGIC, crc_ok, read_header

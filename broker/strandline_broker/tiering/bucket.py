@@ -19,8 +19,6 @@ requests it.
 `keeper.BucketKeeper` writes the other objects that a restore needs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

@@ -17,8 +17,6 @@ Reading an offset takes three steps:
 describes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import OrderedDict

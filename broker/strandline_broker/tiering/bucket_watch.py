@@ -16,8 +16,6 @@ If the bucket has not responded for a while, the watch requests a nonexistent ob
 an outage and its end. For an idle bucket this costs one GET per `QUIET_S`, which is a few cents a month.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import dataclass, replace

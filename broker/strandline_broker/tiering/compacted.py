@@ -21,8 +21,6 @@ A change of `cleanup.policy` has these effects:
   so a consumer never reads a value in the bucket and misses its tombstone on the volume.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import TYPE_CHECKING
 

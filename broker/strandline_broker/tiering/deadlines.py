@@ -9,8 +9,6 @@ seals without missing a deadline, some logs must be sealed early. Each is sealed
 Their next deadlines are then a gap apart, so no log is early again, and the number of uploads does not rise.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING, Final
 

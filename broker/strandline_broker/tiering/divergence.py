@@ -15,8 +15,6 @@ A leader compares the last common batch only if its log is shorter, if it was ju
 See docs/design/tiering.md#a-newer-bucket.
 """
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING

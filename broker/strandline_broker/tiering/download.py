@@ -12,8 +12,6 @@ A compacted log without some of its records may return old or deleted values, so
 user can accept that loss. An empty batch then takes the place of the unreadable records.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -17,8 +17,6 @@ then. Its archiver aligns a log that is still a prefix of the bucket's records, 
 docs/design/tiering.md#claim-then-read-write-then-look.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final

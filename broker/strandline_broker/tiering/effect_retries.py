@@ -9,8 +9,6 @@ The tiering protocol retries as soon as it hears of a failure, so the archiver d
 All effects of one kind share a backoff. If one of them succeeds, the bucket works again, so the others retry at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import dataclass, field

@@ -19,8 +19,6 @@ its leader raises the leader epoch by enough to end these waits too.
 If the cluster had written a contest, a manifest of the other cluster that omits its records counts as diverging.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -4,8 +4,6 @@ Tiering continues whatever the result, so this check cannot stop a cluster that 
 rounds in a row have it, because an outage or an administrator may disturb one round.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -20,8 +20,6 @@ deletions in memory. Later collections, sweeps and scrubs find the objects that 
 See docs/design/tiering.md#a-newer-bucket.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 

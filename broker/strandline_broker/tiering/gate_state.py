@@ -30,8 +30,6 @@ The functions here do no I/O. `stamps.BucketStamps` collects the facts, and `gat
 See docs/design/tiering.md#a-newer-bucket.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -20,8 +20,6 @@ The wait ends after 30 s without progress if reads fail, and otherwise after 10 
 wait, and the controller does not wait for a leader that it cannot poll.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final

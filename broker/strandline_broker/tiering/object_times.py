@@ -13,8 +13,6 @@ The time of a page is that of its newest entry. Retention calls `ObjectTimes.new
 `ObjectTimes.read` in the background whenever `needs_reading` shows that a time is missing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

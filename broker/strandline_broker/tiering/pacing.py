@@ -20,8 +20,6 @@ Each kind of work has its own pace:
 - The inputs of merges: 5 a second, and up to 50 if the backlog would outlast eight upload intervals or a merge is long.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final, NamedTuple

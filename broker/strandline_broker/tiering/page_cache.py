@@ -5,8 +5,6 @@ concurrent requests for one key share a single load. Objects in the bucket are i
 becomes stale, and leaves the cache only to make room.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from typing import TYPE_CHECKING

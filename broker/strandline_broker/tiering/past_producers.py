@@ -6,8 +6,6 @@ would not recognize the retry of an earlier batch, or a transaction that is open
 The state comes from the log's `ProducerHistory`, and is usually the snapshot at a segment's end.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_broker.log.producers import ProducerState

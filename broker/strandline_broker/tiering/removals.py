@@ -20,8 +20,6 @@ A cluster that takes its bucket back withdraws its contest only after its new st
 ignores a listing with a higher stamp, so the withdrawal never permits its removals.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -20,8 +20,6 @@ replaced object is deleted like any other that the manifest no longer lists, so 
 with its replacement is safely stored.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING

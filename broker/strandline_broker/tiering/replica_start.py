@@ -11,8 +11,6 @@ that. A replica that returns with an old log starts over in the same way if a re
 that it lacks exceeds the data on its disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -8,8 +8,6 @@ not expired.
 See docs/design/tiering.md#reading-limits-faults.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.log.segments.record_times import read_hidden_times

@@ -20,8 +20,6 @@ The last check is skipped within 3 s of the upload. A new leader keeps the guard
 itself, and repeats the last checks of the records on its volume.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 

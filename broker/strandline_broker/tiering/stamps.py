@@ -41,8 +41,6 @@ The stamp has these limits:
 - While the bucket denies deletions, about one stamp is left for each minute with writes. A check lists only the last 100.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, NamedTuple

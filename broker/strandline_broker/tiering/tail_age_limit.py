@@ -7,8 +7,6 @@ This does not apply to `segment.ms`, to mirrored or deleted topics, to topics wi
 with one in-sync replica, or if the announced time is in the future.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 from uuid import UUID
 

@@ -19,8 +19,6 @@ records stay until their topic is purged. With tails, the writer takes a restore
 return the other cluster's records until then.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 

@@ -21,8 +21,6 @@ and the next leader. Successive substitutes share that epoch, so each uses a ran
 own leader epoch. See docs/design/tiering.md#objects and ADR 12.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

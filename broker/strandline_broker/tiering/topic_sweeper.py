@@ -13,8 +13,6 @@ names of the topics that it sees being deleted. It persists nothing. If it lacks
 follows the same schedule with listings of the whole cluster. See docs/design/tiering.md#claim-then-read-write-then-look.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, NamedTuple
 

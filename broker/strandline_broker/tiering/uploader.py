@@ -17,8 +17,6 @@ The result is an `Entry`, which the archiver adds to the partition's manifest, t
 deleted on the strength of that entry, which is why an upload is this careful. See docs/design/tiering.md#what-is-uploaded.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ These requests start as soon as possible, but only a few in each pass of the eve
 delay is part of the request's latency.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final
 

@@ -3,8 +3,6 @@
 Source: Apache Kafka 4.2, `TransactionStateManagerConfig`. Built by the coordinator layer.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 MAX_IDS = 200_000

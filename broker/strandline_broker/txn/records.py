@@ -25,8 +25,6 @@ ends with tagged fields. Version 0 has fixed-size lengths and no tagged fields.
 Source: Kafka 4.2, `TransactionLog`, `TransactionLogKey.json`, `TransactionLogValue.json`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from functools import lru_cache

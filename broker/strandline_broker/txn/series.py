@@ -19,8 +19,6 @@ A broker sees only the ids that hash to its shards, so it underestimates the num
 Source: flink-connector-kafka 4.0, `TransactionalIdFactory`, `TransactionAbortStrategyImpl`, `KafkaCommitter`.
 """
 
-from __future__ import annotations
-
 import math
 import string
 from collections.abc import Iterable, Iterator

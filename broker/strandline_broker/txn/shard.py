@@ -23,8 +23,6 @@ response.
 Source: Kafka 4.2, `TransactionCoordinator`, `TransactionStateManager`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass

@@ -43,8 +43,6 @@ carries `previous_id`.
 Source: Apache Kafka 4.2, `TransactionMetadata`, `TransactionCoordinator`.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import NamedTuple
 

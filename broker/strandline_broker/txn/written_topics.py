@@ -5,8 +5,6 @@ when it completes, and the partition's broker may have been the coordinator too.
 ids of its topics in its stored record.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from functools import lru_cache

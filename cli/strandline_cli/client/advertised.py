@@ -8,8 +8,6 @@ This happens behind `kubectl port-forward`, an SSH tunnel or a changed Docker po
 forever, so a command would appear to hang.
 """
 
-from __future__ import annotations
-
 import queue
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Reads optional details from the HTTP port of a broker that `strandline dev` runs."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -5,8 +5,6 @@ of topics and brokers of a local `strandline dev` cluster are read from its data
 requested from the brokers.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from dataclasses import replace

@@ -7,8 +7,6 @@ and `incremental_changes` turns that mapping into the entries of a request. For 
     {"retention.ms": "604800000", "cleanup.policy": None}
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING

@@ -11,8 +11,6 @@ producer or a consumer. It also explains why a connection failed, whereas `resul
 The client library is librdkafka (confluent-kafka). It is imported lazily, because many commands do not need it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re

@@ -10,8 +10,6 @@ at offset 3 has received everything, although the end offset is 4. `lags` reads 
 timestamps and keys, and `sample_counts` counts for a list of topics. All of them read through `_scan`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from bisect import bisect_left

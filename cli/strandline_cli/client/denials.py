@@ -10,8 +10,6 @@ Most Kafka responses carry only an error code, so each command declares the perm
 only what the client knows already, so it does not reveal whether a resource exists.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable, Mapping

@@ -5,8 +5,6 @@ trying the operation would make the broker log a denial. Such commands instead r
 operations*, which the broker reports with the description of a topic or of the cluster (KIP-430).
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any

@@ -5,8 +5,6 @@ orders`. Each decorator accepts both forms, with a positional argument and a hid
 values, so the command sees only the result.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable, Sequence

@@ -3,8 +3,6 @@
 The decorator `cluster_options` adds them to a command, and passes the selected cluster to the command as a `Target`.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable, Iterable

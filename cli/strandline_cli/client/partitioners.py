@@ -6,8 +6,6 @@ record which hash its producers use, so `choose_partitioner` reads its newest ke
 partitions.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable, Iterable

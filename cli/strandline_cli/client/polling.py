@@ -5,8 +5,6 @@ are ready, and splits them into *runs*: records of one partition with consecutiv
 length of a run tell whether the reader has passed a gap or reached its end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby, pairwise
 from typing import TYPE_CHECKING, Final

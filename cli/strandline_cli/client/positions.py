@@ -4,8 +4,6 @@ There are two ways to request offsets. `list_offsets` retries, and fails if a pa
 omits such partitions, which suits a command that only displays the state of the cluster.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence

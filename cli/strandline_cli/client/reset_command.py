@@ -5,8 +5,6 @@ must reach the same cluster, so it repeats the user's connection options (`Clust
 secret, and the shell must not interpret any part of the group's name (`quote`).
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

@@ -6,8 +6,6 @@ command expects a particular error. A consumer instead receives errors as events
 and adds advice.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from concurrent.futures import Future

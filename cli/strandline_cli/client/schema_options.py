@@ -3,8 +3,6 @@
 Only the command line turns decoding on: the options have no environment variables, and no properties file can set them.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from pathlib import Path

@@ -17,8 +17,6 @@ A filter has a pattern type too, which decides what `--topic orders` selects:
 deleting the ACLs of one topic cannot remove a wildcard that other topics rely on.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import re

@@ -15,8 +15,6 @@ undone before records are deleted. An approval is an annotation that lets one co
 `diff` stops before the prompt, and prints the plan field by field.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Sequence

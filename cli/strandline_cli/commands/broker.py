@@ -6,8 +6,6 @@ starts it once for each broker.
 The module imports none of the dependencies of other commands, which would slow down every start of a broker.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

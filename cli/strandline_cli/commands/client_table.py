@@ -1,7 +1,5 @@
 """Prints rows of the client history, for `strandline clients`, `topics describe` and the preview of a deletion."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

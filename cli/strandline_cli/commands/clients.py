@@ -1,7 +1,5 @@
 """`strandline clients`, which lists who uses the cluster, and `topics list --idle`, which lists unused topics."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import click

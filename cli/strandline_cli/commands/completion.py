@@ -3,8 +3,6 @@
 The script calls `strandline` for each completion, and `client.names_of` looks up the names.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

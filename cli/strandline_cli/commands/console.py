@@ -11,8 +11,6 @@ Kafka's protocol does not report objects such as Users and Rebalances. The conso
 which is Kubernetes with --cluster-name, or the data directory of a local cluster. It also works without a store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

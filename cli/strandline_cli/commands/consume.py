@@ -19,8 +19,6 @@ input, so on a terminal, control characters and invalid UTF-8 are escaped, as in
 exact bytes.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

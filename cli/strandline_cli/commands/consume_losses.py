@@ -14,8 +14,6 @@ ListOffsets reports. They are normally equal.
 receives, so the command first calls `watch_start`, or `watch_group_start` for a group.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Mapping, Sequence

@@ -12,8 +12,6 @@ A record may contain control characters that a terminal would execute, so text f
 file or a pipe is *exact*: it has the record's bytes unchanged, because another program will read them.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -13,8 +13,6 @@ The session and other slow modules are imported only after step 4, so that the b
 supervisor is still importing.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from contextlib import ExitStack

@@ -10,8 +10,6 @@ decodes and writes the records. It needs pyarrow, which is an optional dependenc
 after `require_arrow` has confirmed that pyarrow is installed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import signal

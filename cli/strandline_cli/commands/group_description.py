@@ -9,8 +9,6 @@ members, so the members get their own table. A share group also reports its *dro
 gave up on without keeping them in a dead-letter topic, and how many of them are *exhausted*: not requeued yet.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

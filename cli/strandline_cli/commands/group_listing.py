@@ -8,8 +8,6 @@ coordinator does not respond. One such group must not hide all others. It still 
 state, and a warning explains why its lag is missing.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

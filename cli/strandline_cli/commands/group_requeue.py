@@ -13,8 +13,6 @@ This module checks the arguments, warns about side effects, and prints the repor
 letters and writes the jobs.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import TYPE_CHECKING, Any, Final
 

@@ -13,8 +13,6 @@ spelling keeps the meaning that it has there:
   partitions of the group's topics, including those in which the group has no offset.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence

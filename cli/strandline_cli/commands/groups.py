@@ -10,8 +10,6 @@ all named groups before they change the first, so that a mistake in one name lea
 `reset` and `requeue` are defined in `group_reset` and `group_requeue`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING

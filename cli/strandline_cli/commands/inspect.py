@@ -19,8 +19,6 @@ These kinds of objects in the store matter here:
 Other command modules use `with_store` and `read_slices` to read the store, and `describe_objects` to print its objects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -12,8 +12,6 @@ Only the skipped records can be recovered, by resetting the group to 150.
 `groups list`, `groups describe` and `describe TOPIC` all print their lag through this module.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any, Final

@@ -12,8 +12,6 @@ that make such changes, including `apply`, `topics alter` and `topics delete`, t
 All output goes to standard error, so that it does not mix with the command's result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 

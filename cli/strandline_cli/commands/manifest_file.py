@@ -1,7 +1,5 @@
 """Reads the one manifest that `strandline mirror` or `strandline table` runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Final
 

@@ -14,8 +14,6 @@ which learns the mirror's state from the two clusters. With --name, `status` and
 Kubernetes, whose pod runs the copier. `mirror_resource` implements that case.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -9,8 +9,6 @@ starts a pod that runs the copier. The user's commands and the copier communicat
 This module has both sides. `serve` is the process in the pod, and `MirrorResource` implements the user's commands.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

@@ -16,8 +16,6 @@ Two ambiguities need a look at the store before a command can be chosen:
   decides which of them the user means.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -5,8 +5,6 @@ the API server and sets up logging. The command has a module of its own so that 
 the dependencies of the other commands.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """`strandline perf`: the options, the progress, and the order of a run's steps. The package `perf` does the work."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import re

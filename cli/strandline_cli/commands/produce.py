@@ -14,8 +14,6 @@ would send the later records again with a new producer epoch, and the broker cou
 This command stops instead.
 """
 
-from __future__ import annotations
-
 import codecs
 import csv
 import math

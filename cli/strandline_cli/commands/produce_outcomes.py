@@ -11,8 +11,6 @@ record that got no response may be stored all the same. "It failed at line 3" is
 `Outcomes` keeps this state and words the report, as in "unknown: lines 2 to 4". This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 from typing import Final, NamedTuple

@@ -11,8 +11,6 @@ For example, `strandline quotas alter --user alice --default client-id producer_
 this module translates between the forms that people type and Kafka's keys and plain numbers.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import re

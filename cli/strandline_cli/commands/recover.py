@@ -13,8 +13,6 @@ The administrator decides with one of two annotations on the Cluster, and each i
 This command only checks that the incident is open and writes the annotation. The cluster acts on it afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass

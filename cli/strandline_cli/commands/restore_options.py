@@ -1,7 +1,5 @@
 """The options that select which state of a bucket is read. `strandline tier` and `strandline topics copy` share them."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 

@@ -22,8 +22,6 @@ The first four commands take the same steps, which `_Session` implements:
 3. If the controller rejects the work that the change requires, restore the old spec and fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -14,8 +14,6 @@ wrong, and the command deletes the object directly from the store of the local c
 The command passes each such object to `warn_about_records` and then to `delete`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Lets a long command finish its work in order after Ctrl-C, or when Kubernetes stops its pod."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import threading

@@ -5,8 +5,6 @@ People follow a suggestion without reading its help, and similar names often hav
 destructive name is suggested only if the user has evidently mistyped that very name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from difflib import SequenceMatcher

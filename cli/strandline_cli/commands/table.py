@@ -11,8 +11,6 @@ cluster or the catalog. This module gives the writer what it needs to run in a t
 On Kubernetes, a pod runs the same writer with the hidden command `serve` from `table_resource`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

@@ -1,7 +1,5 @@
 """`strandline table serve`, the process of a Table's pod."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

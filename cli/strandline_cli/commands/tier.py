@@ -16,8 +16,6 @@ A bucket can hold several clusters, each under its id. The commands mention the 
 docs/formats.md has their keys and contents.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence

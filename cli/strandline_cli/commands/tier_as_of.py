@@ -10,8 +10,6 @@ A restore to an earlier time normally uses the restore point of that time. `veri
 which checks that such a restore could begin.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import AsyncIterator

@@ -8,8 +8,6 @@ The restore itself is in `strandline_backup.restore.runner`. This module supplie
 new cluster's bucket, a way to open the bucket of `spec.bootstrap.source`, and the clock.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import TYPE_CHECKING

@@ -8,8 +8,6 @@ The options default to the environment variables of a broker, so the commands ne
 any bucket, they use that of the local cluster in --data-dir.
 """
 
-from __future__ import annotations
-
 import functools
 from dataclasses import replace
 from pathlib import Path

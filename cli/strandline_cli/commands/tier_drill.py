@@ -1,7 +1,5 @@
 """`strandline tier drill`: parses the options and prints the report. The package `drill` does the work."""
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from uuid import UUID

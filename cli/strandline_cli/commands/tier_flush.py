@@ -12,8 +12,6 @@ only if two more conditions hold, so the result reports both:
 - No topic has *opted out*, which means that it is configured to keep its records out of the bucket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Iterator

@@ -10,8 +10,6 @@ each cluster, and returns each problem as a `Finding`:
 3. A running cluster must keep replacing its restore point. A point that was not replaced in time is *overdue*.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

@@ -18,8 +18,6 @@ A step that cannot continue raises StalledError with a reason, to which `_explai
 command. The steps share one `World`, a snapshot of the destination's objects from before this run changed anything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shlex

@@ -13,8 +13,6 @@ The caller builds the table from these columns and its own columns about replica
 a local cluster and from Kafka's metadata for a remote one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 

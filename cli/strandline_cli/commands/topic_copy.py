@@ -12,8 +12,6 @@ This module is the command's user interface. It checks the options and the conne
 3. Check the source for compaction and for timestamps that are out of order, and warn about them.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import time

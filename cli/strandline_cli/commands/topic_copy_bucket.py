@@ -9,8 +9,6 @@
 After SIGKILL, the broker stops by itself, and the next copy or drill removes the directory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

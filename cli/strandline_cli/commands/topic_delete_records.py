@@ -4,8 +4,6 @@ The command plans the deletion (`deletion_plan`), shows the plan on standard err
 deletes exactly the offsets that it has shown (`record_deletion`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING

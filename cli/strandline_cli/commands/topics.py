@@ -15,8 +15,6 @@ from the topic's name in Kafka. A *retained* topic has slices but no Topic objec
 object was deleted with deletionPolicy Retain. Clients can still use such a topic.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -15,8 +15,6 @@ An open write *hangs* if no coordinator knows of it, so that no commit, abort or
 --hanging` finds such writes, and `abort --topic --partition --start-offset` aborts one at the partition's leader.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

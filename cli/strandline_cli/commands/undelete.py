@@ -15,8 +15,6 @@ Kafka has no request that undeletes a topic. The command therefore works through
 5. If the name had an owner, keep its settings from deleting the records unnoticed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -14,8 +14,6 @@ The password comes from a prompt or from standard input. There is no option for 
 can see a process's arguments.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

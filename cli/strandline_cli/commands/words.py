@@ -14,8 +14,6 @@ A spelling from another tool must never change other data or offsets than it wou
 give a command different meanings, the command calls `is_spelled` to find out which one the user meant.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any

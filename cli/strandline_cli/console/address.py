@@ -1,7 +1,5 @@
 """The console's listening socket and its URL. `strandline dev` imports this module, so it imports nothing slow."""
 
-from __future__ import annotations
-
 import secrets
 import socket
 from typing import Final

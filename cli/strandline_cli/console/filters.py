@@ -13,8 +13,6 @@ enough. For example, `items.price > 10` matches `{"items": [{"price": 5}, {"pric
 or that lacks the field, matches no condition, not even one with `!=`.
 """
 
-from __future__ import annotations
-
 import json
 import operator
 import re

@@ -4,8 +4,6 @@ This data is in the cluster store. The console reads the store with the access o
 the returned dictionaries to the browser as JSON, and `status` uses the HTTP addresses.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from strandline_cli.client.advertised import format_address

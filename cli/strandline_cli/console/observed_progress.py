@@ -4,8 +4,6 @@ An open group page polls the group's offsets. The console passes them to the tra
 use, so the same rules find stuck partitions and slow members. The measurement covers only the time that the page was open.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from typing import Final, NamedTuple

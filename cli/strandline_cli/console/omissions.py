@@ -4,8 +4,6 @@ Each response to a search lists its *omissions*. The browser shows them above th
 omission is marked as incomplete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import StrEnum
 from typing import NamedTuple

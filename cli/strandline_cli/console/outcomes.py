@@ -7,8 +7,6 @@ A consumer with read_uncommitted does not learn whether a record is committed, o
   oldest open transaction, so only the headers of the batches and the transaction markers tell them apart.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Mapping
 from enum import StrEnum

@@ -10,8 +10,6 @@ A page of search results has many records and uses the small limits of `PREVIEW`
 browser requests it again and receives it with the limits of `FULL`.
 """
 
-from __future__ import annotations
-
 import codecs
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 

@@ -9,8 +9,6 @@ module therefore reads a small range to count its records exactly, and reports t
 upper limit.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import threading

@@ -1,7 +1,5 @@
 """Reads ranges of offsets of one topic with a consumer that joins no group and commits no offsets."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Mapping

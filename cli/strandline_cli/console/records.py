@@ -21,8 +21,6 @@ with each later request:
 4. Report what the page has not covered (`omissions`).
 """
 
-from __future__ import annotations
-
 import heapq
 import time
 from collections import deque

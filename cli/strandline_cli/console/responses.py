@@ -8,8 +8,6 @@ Brokers serve the same front end on their own HTTP port. The overview and the to
 fields as a broker's `/v1/overview` and `/v1/topics/NAME`, so that the front end displays both with the same code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ itself. A field is None if its value is unknown, for example because a partition
 permission, unless its description gives None another meaning.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -17,8 +17,6 @@ Kafka's clients block, so their calls run on threads (`_Workers`). The browser p
 responses that describe the cluster are cached briefly (`_cached`). Records are never cached.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging

@@ -8,8 +8,6 @@ one would be wrong for two reasons. The committed offset may point at a transact
 group would still receive the record. And a relative move would skip another record each time the user runs it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from strandline_cli.client.admin.groups import SHARE, Group

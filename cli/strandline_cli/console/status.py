@@ -8,8 +8,6 @@ The HTTP port applies no ACLs, so `visibility` filters the result. The details a
 HTTP port can be reached, the console shows what Kafka's protocol reports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -12,8 +12,6 @@ names are data, so the filter removes the rows of the topics that the brokers do
 returns an error, and a restricted user receives only the fields of the overview that this module lists.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

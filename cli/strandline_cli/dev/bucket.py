@@ -13,8 +13,6 @@ The second or third of these is the *known* bucket. If the cluster has partition
 bucket, the new location is first checked for this cluster's data. --force-bucket skips that check.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

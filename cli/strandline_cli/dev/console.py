@@ -10,8 +10,6 @@ if the console restarts. The token reaches the console through standard input, b
 a process's arguments.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -12,8 +12,6 @@ An invalid file may not even be YAML, so this module searches its text for the k
 number of brokers from the manifest, which the command needs before it starts any.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import NamedTuple

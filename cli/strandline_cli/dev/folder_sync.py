@@ -15,8 +15,6 @@ is missing or any file is unreadable or invalid, and an object is kept while its
 were removed while this process was not running are only reported.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Container, Mapping, Sequence

@@ -5,8 +5,6 @@ together cannot take one. The supervisor therefore first sets an annotation on t
 takes one at once, and then removes the annotation. The wait is short, because a failing bucket must not delay the stop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -11,8 +11,6 @@ now. An edit passes if it would delete none.
 The guard is used only on a terminal, so scripts are not affected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import Sequence

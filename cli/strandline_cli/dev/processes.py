@@ -16,8 +16,6 @@ An *assignment* is a `key=value` text, as given with --config. It is either a br
 command line, or a setting for the whole cluster such as a topic default, which goes into the Cluster's `spec.config`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -10,8 +10,6 @@ partition are empty, nothing can be lost, so the partition is set to recovering 
 records meanwhile is left as it is, and reports the condition TieringStuck.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from strandline_broker.log.names import log_directory

@@ -6,8 +6,6 @@ starts a pod that runs `run_restore`. `strandline dev` has no pods, so this modu
 supplies a `Platform` with the local cluster store, and with access to the buckets as the brokers' settings describe it.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager

@@ -12,8 +12,6 @@ the first of these sources that exists:
    with SASL or TLS, or a copy from `strandline delete` that cannot be read.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any, Final, NamedTuple
 

@@ -12,8 +12,6 @@ broker runs until `may_remove` allows it to stop. Its directory stays. It holds 
 broker reuses it if it returns. While the Cluster is suspended, only the controllers run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -6,8 +6,6 @@ an effect on security or data. Each start records the names of its protective se
 next start can compare.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Sequence

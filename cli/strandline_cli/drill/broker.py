@@ -4,8 +4,6 @@ The broker serves production records. It therefore listens only on the loopback 
 random password, and has no HTTP port and no console. It is never told where the source is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -4,8 +4,6 @@ A drill locks a marker file in its directory. The kernel releases that lock even
 an abandoned directory from one that is in use. A directory without the marker is never deleted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

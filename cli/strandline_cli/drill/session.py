@@ -4,8 +4,6 @@ A signal cancels only the drill's steps, so the removal still runs. A second sig
 leaves the copy to the next drill.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -7,8 +7,6 @@ error. The numbers of rows and columns are no evidence, because a wrong delimite
 `csv.Sniffer` cannot report a tie, and a title or a decimal comma misleads it.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

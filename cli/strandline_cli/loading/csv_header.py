@@ -1,7 +1,5 @@
 """Finds the header among the first rows of a CSV file, and derives the names of the fields from it."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 Rows are numbered as in a spreadsheet: titles, the header and empty rows count, but line breaks within a cell do not.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Iterable, Iterator

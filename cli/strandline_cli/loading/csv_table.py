@@ -12,8 +12,6 @@ A single record cannot be withdrawn from a topic. A file with two equally good r
 doubtful reading causes a warning. Both name the option that decides, and an option turns off the guesses that it replaces.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace

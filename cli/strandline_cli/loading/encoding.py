@@ -8,8 +8,6 @@ The input has one of two forms. Plain input goes through `Encoder.keys` and `Enc
 a whole record as `consume --json` prints it, and its key and value go through `Encoder.field`.
 """
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import functools

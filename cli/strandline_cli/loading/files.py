@@ -3,8 +3,6 @@
 The first bytes reveal the compression and the encoding, so a pipe works like a file, and the file's name has no effect.
 """
 
-from __future__ import annotations
-
 import codecs
 import gzip
 import io

@@ -4,8 +4,6 @@ Without --format, each line is a record, whatever the input contains. Scripts re
 or like a JSON document causes only a warning.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Iterator

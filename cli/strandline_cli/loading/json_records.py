@@ -16,8 +16,6 @@ An unknown field is an error, because ignoring it would silently drop data. The 
 subject, because the command puts the line's location in front of it.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re

@@ -7,8 +7,6 @@ This module reads only the brackets and commas between the rows. Python's parser
 which keeps the digits of every number. Objects that each have their own line usually take a faster path.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ UTF-16 and UTF-32 to UTF-8, accepts all styles of line endings, and drops byte-o
 line that it cannot decode instead of guessing, because a corrupt record cannot be withdrawn from a topic.
 """
 
-from __future__ import annotations
-
 import codecs
 import io
 import json

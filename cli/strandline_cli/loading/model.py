@@ -1,7 +1,5 @@
 """The types that splitters, parsers and the command share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import repeat
 from typing import Any, Final, NamedTuple

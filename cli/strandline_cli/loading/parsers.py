@@ -1,7 +1,5 @@
 """The parsers that send a line or a row as the value, and find its key."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Sequence

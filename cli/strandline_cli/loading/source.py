@@ -9,8 +9,6 @@ Records are parsed and passed on in *blocks*, because each step has a cost for e
 from the stream, which may wait, so no record waits for later input.
 """
 
-from __future__ import annotations
-
 import io
 import sys
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The blocks are compressed, because Python's objects for a record take several ti
 outgrows its limit drops everything, and the file is then read a second time.
 """
 
-from __future__ import annotations
-
 import marshal
 from collections.abc import Callable, Iterator
 from typing import Final

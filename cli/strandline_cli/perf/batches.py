@@ -5,8 +5,6 @@ much lower rate. Here, records have no key and no headers, and share their times
 cached.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Sequence
 from typing import Final

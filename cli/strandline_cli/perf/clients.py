@@ -7,8 +7,6 @@ The built-in producers run on an event loop that advances only in `receive`. The
 thread, which measures that delay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

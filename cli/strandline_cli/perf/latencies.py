@@ -1,7 +1,5 @@
 """A histogram of latencies whose size does not depend on the number of records."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from typing import Final

@@ -1,7 +1,5 @@
 """The producer for the client settings and the old clusters that the built-in producer does not support."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_cli.client.connection import Target

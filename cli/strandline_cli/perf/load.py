@@ -1,7 +1,5 @@
 """The shape of a load. A record's value is its id, followed by random bytes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -9,8 +9,6 @@ overtake each other. Each request therefore occupies a *slot*, which has its own
 retry creates no duplicate, and a measurement does not need the records in order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter, OrderedDict, defaultdict

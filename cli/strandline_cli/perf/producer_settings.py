@@ -1,7 +1,5 @@
 """Reads the client settings that the built-in producer applies, and detects those that only librdkafka applies."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Formats the results of a run as text and as JSON. This module does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final

@@ -4,8 +4,6 @@ The rate is multiplied or divided by four until one rate has passed and one has 
 range. A rate fails only if two trials fail, so that a single stall does not end the search far too low.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ The name has a random part, and the caller cannot choose an existing topic. A ru
 a topic that it has not created.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections import Counter
 from collections.abc import Mapping

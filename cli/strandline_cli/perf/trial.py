@@ -8,8 +8,6 @@ One thread sends and reads in turns. If that thread cannot keep up, it sends rec
 This *tool delay* is part of the latency, and is also counted separately, so that the cluster is not blamed for it.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import Counter

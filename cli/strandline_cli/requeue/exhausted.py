@@ -8,8 +8,6 @@ A *mixed* span also covers offsets that did not fail. If these are only transact
 are still known exactly. Otherwise the span stays on the list, unless the user agrees to repeat the finished jobs in it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing

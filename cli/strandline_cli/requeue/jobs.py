@@ -7,8 +7,6 @@ That offset may have another record by now, because the queue was created again 
 therefore counts as the job only if it agrees with the evidence in the letter.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from contextlib import aclosing
 from typing import Final, NamedTuple

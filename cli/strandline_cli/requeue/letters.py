@@ -6,8 +6,6 @@ job's key, value and headers. If it has all three, the job can be written again 
 Any client with the permission Write can also produce to a dead-letter topic, so the parser validates every header.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -9,8 +9,6 @@ commit therefore has `<topic id>:<leader epoch>` as its metadata. The next run a
 and continues no later than there, as a consumer does (KIP-320).
 """
 
-from __future__ import annotations
-
 import re
 from functools import partial
 

@@ -4,8 +4,6 @@ A job that is written in full is only counted. Every other case becomes a *findi
 were affected and why.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -15,8 +15,6 @@ the committed offset stays before it.
 A run handles only the letters that exist at its start, so a job that fails again meanwhile waits for the next run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Iterator

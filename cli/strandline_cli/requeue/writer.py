@@ -5,8 +5,6 @@ header name that a job may have. It uses `acks=all` without idempotence. If a re
 writes the jobs a second time, but no acknowledged job is lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -17,8 +17,6 @@ manifest under another name would create another cluster. The Cluster therefore 
 configured it, and a manifest under another name is rejected if it removes brokers, access control or records.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import json

@@ -4,8 +4,6 @@ A command first plans all manifests with `plan_checked` or `plan_each`, which wr
 changes and the rejections, and pass the changes to `write_each`. The rules for a single manifest are in `apply_plan`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 

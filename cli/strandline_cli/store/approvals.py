@@ -8,8 +8,6 @@ manifests gets its own. The Cluster gets one for the other topics, which a chang
 affects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The record is the file `bucket.json`. It has a bucket inside the data directory 
 directory can be moved or copied.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import AsyncIterator

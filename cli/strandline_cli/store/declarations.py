@@ -1,7 +1,5 @@
 """The annotations that record which manifest declares an object, and the warnings for commands that undo a declaration."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

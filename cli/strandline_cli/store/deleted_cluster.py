@@ -4,8 +4,6 @@ The brokers' copies are not enough. They lack changes made while the brokers wer
 a Cluster drops its copy.
 """
 
-from __future__ import annotations
-
 import json
 
 from strandline_cli.store.layout import DataDir

@@ -5,8 +5,6 @@ a topic, so this module reads the cluster's store. Commands use the result to te
 to warn that a new topic of the same name would prevent that.
 """
 
-from __future__ import annotations
-
 import shlex
 from dataclasses import dataclass
 from pathlib import Path

@@ -4,8 +4,6 @@ An annotation of the Cluster records those defaults. As with `kubectl apply`, a 
 earlier manifest has set.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final

@@ -7,8 +7,6 @@ The user decides by setting an annotation of the Cluster. The status has no fiel
 expected, but its messages contain the text `ANNOTATION=NAME`, which this module extracts.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple

@@ -16,8 +16,6 @@ directory without taking that lock.
     DIR/broker-<i>/           data/, pid (while the process runs), broker.log; kept after the broker is removed
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -6,8 +6,6 @@ Namespace object in the Cluster's store for its labels. A Cluster without tenant
 A namespace that declares Topics or Users without being a tenant is an *outsider*.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """The change that a manifest makes to one object, and how commands show it. `apply_plan` decides on the change."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

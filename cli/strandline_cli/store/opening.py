@@ -1,7 +1,5 @@
 """Selects and opens the cluster store of a command: the Kubernetes API, or the file in a data directory."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path

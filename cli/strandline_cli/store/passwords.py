@@ -7,8 +7,6 @@ The controller must also read back what it wrote. The file's first line is there
 *state*: the User's UID, a random version, the `settings` that were passed to `FolderPasswords.write`, and the password.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

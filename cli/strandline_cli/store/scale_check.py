@@ -5,8 +5,6 @@ has more replicas than brokers would remain. The request would stay in the Clust
 force. Commands therefore run the controller's planner on a snapshot first, and store only a request that passes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from strandline_cluster.model import BrokerIdentity, Cluster, Topic

@@ -4,8 +4,6 @@ A broker is *emptied* if the Cluster's spec drains it, or if its id is no longer
 partitions off such brokers, and onto new ones, with an *automatic* Rebalance that it creates itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ The snapshot is a `World`, the same type from which the controller makes its dec
 controller's own functions to find out what a change would do, before it stores the change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

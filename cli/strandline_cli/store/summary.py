@@ -3,8 +3,6 @@
 A *status* is the `status` field of a stored object, with Kubernetes' conditions.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any

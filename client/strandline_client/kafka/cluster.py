@@ -7,8 +7,6 @@ The known leaders change only in `Cluster.refresh`. The owner calls it before th
 after a request has failed, because the leader may have changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -14,8 +14,6 @@ The network and the clock are passed in, so that tests can simulate them. The ex
 code are converted to RequestError here, so callers handle only that type.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

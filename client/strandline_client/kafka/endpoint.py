@@ -10,8 +10,6 @@ An endpoint holds only text. `connections` uses it to open connections, and `sec
 settings.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Mapping

@@ -9,8 +9,6 @@ JAAS, holds the credentials, and is itself the value of a property:
 Both may contain passwords, so errors never quote the input.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

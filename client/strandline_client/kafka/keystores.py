@@ -8,8 +8,6 @@ but not Java's own format JKS, so this module parses JKS itself.
 The content decides the format, as in Java, where the default type JKS also opens PKCS12 files. Keys stay in memory.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

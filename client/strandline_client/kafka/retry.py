@@ -3,8 +3,6 @@
 No request function retries by itself, so a write is repeated only if its caller asks for that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -13,8 +13,6 @@ Python cannot apply all of librdkafka's TLS settings. Ignoring one could make th
 meant to exclude, so such a setting is rejected.
 """
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

@@ -12,8 +12,6 @@ A properties file is often shared with other programs, so a setting that librdka
 setting is skipped only if it cannot affect which brokers the client trusts or how it authenticates.
 """
 
-from __future__ import annotations
-
 import contextlib
 import difflib
 import re

@@ -9,8 +9,6 @@ gap that compaction has left, and a reader would skip the offsets up to 1025. On
 an offset. The first and the last batch of a response each lack a neighbour, so `probes` checks those if they are in doubt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ reaches the first offset of an aborted transaction, it drops that producer's tra
 transaction's abort marker or last offset.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

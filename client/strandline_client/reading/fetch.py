@@ -4,8 +4,6 @@ Each partition gets one of four results: `Batches`, `Empty`, `Damaged` or `Faile
 each reader has its own policy for that.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Container, Mapping, Sequence
 from typing import Any, Final, NamedTuple

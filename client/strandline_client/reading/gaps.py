@@ -18,8 +18,6 @@ It includes the empty batches of a mirror, and of a restore that was allowed to 
 An export counts those batches, and warns about them unless the topic is compacted.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import NamedTuple
 

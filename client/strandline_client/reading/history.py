@@ -4,8 +4,6 @@ After a restore or an unclean election, a log can have other records at offsets 
 also remove a tombstone before a slow reader gets it. In both cases, the next fetch succeeds without any sign of that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum
 from typing import Final

@@ -12,8 +12,6 @@ different offset in each. `parse` turns the text into a `Position` without conta
     @1798135200000            the same, for a time since 1970
 """
 
-from __future__ import annotations
-
 import calendar
 import contextlib
 import re

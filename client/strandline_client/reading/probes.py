@@ -20,8 +20,6 @@ that compaction or a repair has changed the log. Probes do not cover these cases
 3. A probe does not see a neighbour that is over 16 MiB larger than the batch.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from typing import Final

@@ -8,8 +8,6 @@ Each metadata refresh during a read is *pinned* to the snapshot: the cluster id 
 because the same offsets could otherwise hold different records.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping

@@ -4,8 +4,6 @@ A read first takes a *snapshot*, which fixes the identity of the topic and the o
 *excerpts*, which are runs of undecoded batches together with the aborted transactions among them.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Final, NamedTuple, Protocol

@@ -16,8 +16,6 @@ The library fastavro reads and writes the bytes. It rounds or changes some value
 replaces some of its readers, and checks and converts every value before fastavro writes it.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import io

@@ -5,8 +5,6 @@ the conversion would accept the value and change nothing. It fails for everythin
 logical type or a union with a choice of branches. A failure is therefore no error, and `avro` then decides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ parts that determine how its values are encoded. It drops the rest, or moves it 
 check.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from typing import Any, Final

@@ -10,8 +10,6 @@ string field, and becomes 7 in an integer field.
     (empty)    "", null, no field at all, so that the schema's default applies
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Mapping

@@ -12,8 +12,6 @@ report no errors. A record that fails, and every record of a list that exceeds a
 passes such a record to `decode` or `encode`, so the errors and the limits are always those of a single record.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import marshal

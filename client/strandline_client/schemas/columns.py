@@ -14,8 +14,6 @@ error in its own row, and does not fail the read.
 This module needs pyarrow, so other commands must not import it.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Final, Literal, Self

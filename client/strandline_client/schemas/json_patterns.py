@@ -5,8 +5,6 @@ classes such as `\p{Lu}`, named groups and `[\w-.]`. `regex` accepts those, and 
 that it lacks or reads differently.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from types import SimpleNamespace

@@ -5,8 +5,6 @@ Encoding also validates the value against the schema, so that `produce` writes n
 Java client likewise validates only when it writes.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 from collections.abc import Collection, Iterable, Mapping

@@ -5,8 +5,6 @@ Nothing in those bytes identifies the type. A small long even begins like a reco
 name the type.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from uuid import UUID

@@ -5,8 +5,6 @@ memory. The worker compiles it into a `Format`, which converts records to and fr
 back the text from `reason_of`, and the command raises it as a `SchemaError`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any, Final, NamedTuple, Protocol
 

@@ -11,8 +11,6 @@ compiler protoc and the Python runtime reject. Records with such schemas must st
 In this module, a *scope* is the descriptor of a file or of a message. Both can declare messages, enums and extensions.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

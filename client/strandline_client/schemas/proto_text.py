@@ -15,8 +15,6 @@ its tokens, and an empty replacement removes the token. Each replacement is writ
 numbers in protoc's messages still match the user's schema.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple

@@ -12,8 +12,6 @@ Most messages are JSON objects. The exceptions are Google's *well-known types*, 
 forms.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import json

@@ -16,8 +16,6 @@ Clients disagree on whether the hidden message that protoc adds for each map has
 messages in the text, as Confluent's Java client does. Decoding prefers that count, but also accepts the other one.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path

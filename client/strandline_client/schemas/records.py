@@ -6,8 +6,6 @@ has the reason, so that the caller can show the raw bytes and continue with the 
 record for `consume --json`.
 """
 
-from __future__ import annotations
-
 import base64
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence

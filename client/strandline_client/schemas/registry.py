@@ -15,8 +15,6 @@ The type of an error says how far it applies. `UnavailableError` affects every r
 request for now. Any other SchemaError is a lasting problem of the requested schema or subject.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 import time

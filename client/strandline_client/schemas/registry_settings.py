@@ -10,8 +10,6 @@ Confluent's clients, so an application's existing file works:
 The prefix `schema.registry.` is optional.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import ssl

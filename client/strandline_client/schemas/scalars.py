@@ -5,8 +5,6 @@ A record must hold what the user wrote, so the conversions here raise ValueError
 knows where the value is in the record, and turns that exception into a SchemaError with `unexpected`.
 """
 
-from __future__ import annotations
-
 import base64
 import math
 import struct

@@ -20,8 +20,6 @@ A *handle* is a number that the parent chooses for a schema when it loads it. A 
 success, and `(reason, None)` after a failure.
 """
 
-from __future__ import annotations
-
 import contextlib
 import marshal
 import os

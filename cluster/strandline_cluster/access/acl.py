@@ -13,8 +13,6 @@ A rule (an ACL) allows or denies one operation on the resources that match one p
 Source: Apache Kafka 4.2, `StandardAuthorizerData`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from enum import IntEnum
 from functools import cache

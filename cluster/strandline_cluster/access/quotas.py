@@ -10,8 +10,6 @@ entity is a name, `DEFAULT`, or None:
 The stored form is a JSON object such as `{"user": "alice", "producerByteRate": 1048576}`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from enum import StrEnum

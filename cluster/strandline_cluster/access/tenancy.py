@@ -40,8 +40,6 @@ The callers add these rules:
 - A tenant's limit never purges a hidden topic.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping

@@ -21,8 +21,6 @@ The Secret has no ownerReference, because users created by Kafka clients are sto
 survive the accidental deletion of the Cluster object.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import contextlib

@@ -13,8 +13,6 @@ ClusterState:
 See docs/design/tiering.md#a-newer-bucket.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import NamedTuple
 

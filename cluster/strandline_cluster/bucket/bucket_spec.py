@@ -3,8 +3,6 @@
 `strandline_tiered.stores.bucket_url` parses the resulting URL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -16,8 +16,6 @@ A report identifies the duties by a digest, so its size does not grow with the n
 moves, the digest no longer matches, and the phase waits for a new report. See docs/design/backup.md#flush.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

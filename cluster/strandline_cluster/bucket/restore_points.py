@@ -10,8 +10,6 @@ whether they must wait. So that deletions do not wait forever, a point that is n
 See docs/design/backup.md#restore-points.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final, NamedTuple
 from uuid import UUID

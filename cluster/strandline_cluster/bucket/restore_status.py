@@ -6,8 +6,6 @@ the user's request, read from `spec.bootstrap`. `RestoreStatus` is the progress.
 `is_finished`, so that clients never see a partial restore. See docs/design/backup.md#restoring-from-the-manifest.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from enum import StrEnum

@@ -11,8 +11,6 @@ Each recovery starts a new era. An announcement carries the era of its view, so 
 longer apply. `model.recovery` defines the records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from strandline_cluster.model import (

@@ -14,8 +14,6 @@ therefore subtract the length of the suspension from the age of each record (`Su
 Committed offsets take little room, so suspensions never count towards their age (`Suspension.total_stopped_ms`).
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from functools import lru_cache
 from typing import Final, NamedTuple

@@ -16,8 +16,6 @@ There are two parsers. `AccessRules.from_object` rejects a malformed object. `Ac
 as possible, because a broker that ignored the object would also ignore its Deny rules.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

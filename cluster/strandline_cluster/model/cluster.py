@@ -6,8 +6,6 @@ the same defaults as in the CRD. Code that needs another setting, such as a list
 A Cluster says what the user wants. What the cluster has actually done is recorded in `ClusterState`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 

@@ -14,8 +14,6 @@ Several annotations have a format of their own. `ClusterState` keeps them as tex
 missing, and each field's comment names the module that parses it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field

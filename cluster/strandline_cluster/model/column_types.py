@@ -16,8 +16,6 @@ this grammar:
 An invalid text raises ValueError, with a message for the user.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Final

@@ -17,8 +17,6 @@ manages (a *tracking mark*). `read_manifest` looks for these traces, in this ord
 `kubectl annotate`, `label`, `patch` and `edit` leave none of these traces, so they do not count as a manifest.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple

@@ -6,8 +6,6 @@ memberships that its partitions can spare. There is only one record, so at most 
 See docs/design/control-loop.md#slow-brokers.
 """
 
-from __future__ import annotations
-
 import json
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple

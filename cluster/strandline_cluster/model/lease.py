@@ -17,8 +17,6 @@ running broker lacks, so `BrokerLease.from_object` ignores such leftovers. It re
 - The format version and the pod's address include `spec.leaseTransitions`, which every takeover increments.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ steps (docs/design/cluster.md#lost-objects):
    ids of abandoned topics, and brokers no longer report those.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ exact name follows it.
 These names identify objects that are already stored, so the results for a given input must never change.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from typing import Final

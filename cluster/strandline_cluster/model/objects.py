@@ -16,8 +16,6 @@ that must survive a bad object catches the tuple `MALFORMED`:
         ...
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 

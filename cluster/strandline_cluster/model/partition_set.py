@@ -17,8 +17,6 @@ partitions therefore do not conflict.
 This module only parses and serializes. `transitions` computes the changes, and `patches` turns them into writes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field

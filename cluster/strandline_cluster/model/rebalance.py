@@ -11,8 +11,6 @@ what is wanted, and the controller records the rest in the status:
 Brokers do not read Rebalances. They see each move as an ordinary reassignment of a partition.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, NamedTuple

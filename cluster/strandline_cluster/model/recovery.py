@@ -22,8 +22,6 @@ back (`LostPhase`).
 Both records are stored as JSON in annotations. See docs/design/cluster.md#an-older-copy-never-overwrites-a-newer-one.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum

@@ -3,8 +3,6 @@
 A report contains no measurement, so it changes only when a fault begins or ends.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from enum import StrEnum

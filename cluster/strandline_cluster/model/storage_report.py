@@ -8,8 +8,6 @@ It therefore says since when a problem exists, and not how old the problem is. B
 such as byte counts, over HTTP instead.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from typing import Any, Final

@@ -22,8 +22,6 @@ The second half defines the `TableStatus` that the writer reports. If the writer
 example because retention has deleted records that the table lacks, it *stalls* and reports a `TableReason`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace

@@ -16,8 +16,6 @@ and that object becomes a declared one. `declaration` detects such an apply.
 A Topic is *foreign* if it is in another namespace than its Cluster. Such a namespace is called a tenant.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

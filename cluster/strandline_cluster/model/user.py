@@ -8,8 +8,6 @@ Or it names a Kubernetes service account in `spec.serviceAccountName`, and the c
 `User.from_object` reduces both styles to a `username` and an `authentication` type.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 The module is pure: the caller supplies the random number generator.
 """
 
-from __future__ import annotations
-
 import random
 
 

@@ -8,8 +8,6 @@ Each lookup has a daemon thread of its own, and callers with the same query shar
 Kubernetes gives a deleted pod's address to other pods.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

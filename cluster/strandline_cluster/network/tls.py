@@ -4,8 +4,6 @@ A trusted CA may be an intermediate CA. It may also lack the extensions that Pyt
 `openssl req -x509` or from an old EKS cluster does. Signatures, dates and host names are always checked.
 """
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -14,8 +14,6 @@ Groups are only a preference for placement. They are not stored, and no rule dep
 See also docs/design/control-loop.md#scale.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache

@@ -7,8 +7,6 @@ The operator does not read the brokers' configuration. It finds the setting in `
 brokers' Leases if they got it in another way, such as `strandline dev --config`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

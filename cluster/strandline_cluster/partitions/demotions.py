@@ -11,8 +11,6 @@ elections. The *floor* of an ISR is the larger of 2 and `min.insync.replicas`. A
   to its disk stays only for `min.insync.replicas`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from strandline_cluster.model import BrokerIdentity, BrokerLease, ClusterState

@@ -13,8 +13,6 @@ Source: Apache Kafka 4.2, `org.apache.kafka.common.internals.Topic`, `GroupCoord
 `GroupCoordinatorService.partitionFor`, `SharePartitionKey.asCoordinatorKey`, `Utils.abs`; Java's `String.hashCode`.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 from collections.abc import Mapping

@@ -18,8 +18,6 @@ The annotation applies only when a partition is created. Later moves are reassig
 that it does not list.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections import Counter, defaultdict, deque

@@ -1,7 +1,5 @@
 """Names a topic by its name and its id, where several topics may have had the name. No topic's name has a "+"."""
 
-from __future__ import annotations
-
 
 def alias_of(name: str, topic_id: bytes) -> str:
     """Return `<name>+<topic id in 32 hexadecimal digits>`."""

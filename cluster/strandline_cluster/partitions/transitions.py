@@ -56,8 +56,6 @@ transfer leadership, and drop the old replicas. All progress is stored in the pa
     moving ──cancel_reassignment──▶ moving back, or at rest
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum

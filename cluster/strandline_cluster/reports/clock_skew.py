@@ -1,7 +1,5 @@
 """When the brokers and the operator consider two wall clocks to disagree, and how they describe the difference."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final

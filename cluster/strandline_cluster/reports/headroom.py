@@ -4,8 +4,6 @@ A broker computes the values for each request, and nothing stores them. They the
 store, and a broker that does not respond has no values instead of old ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 

@@ -13,8 +13,6 @@ A member's docstring is its meaning for users, in Markdown. `make docs` writes i
 if it is missing. The messages in its `text` blocks are compared with real ones by a test.
 """
 
-from __future__ import annotations
-
 from enum import Enum, StrEnum, auto
 from typing import Final, Self
 

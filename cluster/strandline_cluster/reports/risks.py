@@ -4,8 +4,6 @@ A *risk* is a choice and not a fault, such as a listener that needs no credentia
 of them, and they never affect its conditions. Brokers pass that list on to Kafka clients, so it names no topic.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final, NamedTuple
 

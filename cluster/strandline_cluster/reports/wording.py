@@ -1,7 +1,5 @@
 """Counts, lists of names and spelling suggestions, as they appear in messages and statuses. Pure."""
 
-from __future__ import annotations
-
 import difflib
 import unicodedata
 from collections.abc import Iterable, Sequence

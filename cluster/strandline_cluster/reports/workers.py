@@ -13,8 +13,6 @@ The worker and the operator both write the resource's status, but never the same
 The operator handles both kinds with the same code. A `WorkerKind` holds what differs between them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final

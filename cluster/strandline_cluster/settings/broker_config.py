@@ -14,8 +14,6 @@ All other settings are read at startup, and this module rejects them.
 Source: Apache Kafka 4.2, `DynamicBrokerConfig`, `DynamicConfig.Broker`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from strandline_cluster.model import ALL_BROKERS, ClusterState

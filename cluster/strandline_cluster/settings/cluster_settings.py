@@ -13,8 +13,6 @@ limits on the number of partitions with `PartitionCapacity`.
 Source: Apache Kafka 4.2, `GroupCoordinatorConfig`, `TransactionLogConfig`, `ShareCoordinatorConfig`, `ReplicationConfigs`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Protocol

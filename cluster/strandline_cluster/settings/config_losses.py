@@ -7,8 +7,6 @@ applying them would delete the restored records again. `held_retention` therefor
 accepts the change with an annotation. See docs/design/backup.md#restoring-an-earlier-time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

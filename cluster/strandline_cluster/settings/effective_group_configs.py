@@ -5,8 +5,6 @@ the operator stores that declaration in the User's AccessRules. A declaration re
 for the group. Those stay stored, and apply again when the declaration ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

@@ -13,8 +13,6 @@ deliveries and record locks and for renewals, and 4.4 for dead letters. The limi
 settings, such as `group.consumer.min.session.timeout.ms`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import replace

@@ -17,8 +17,6 @@ A following topic differs from others in these ways:
 - It accepts DeleteRecords even if it is only compacted, because the source may have had another policy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

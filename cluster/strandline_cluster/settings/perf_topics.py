@@ -4,8 +4,6 @@ Kafka's protocol cannot set that period. With the default, the deleted topics of
 for a day.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 Brokers, the operator and `strandline apply` share this parser. A rule in the Cluster's CRD checks the same syntax.
 """
 
-from __future__ import annotations
-
 import re
 from ipaddress import IPv4Network, IPv6Network, ip_interface
 from typing import Final

@@ -16,8 +16,6 @@ values, and it may also name a shorter `retentionGracePeriod`. The operator remo
 so write it together with the change or afterwards. See docs/design/control-loop.md#the-retention-grace-period.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterable, Mapping

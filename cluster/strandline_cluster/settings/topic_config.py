@@ -23,8 +23,6 @@ Source: Apache Kafka 4.2, `TopicConfig`, `LogConfig`, `ServerTopicConfigSynonyms
 validators; KIP-405 for the tiered ones.
 """
 
-from __future__ import annotations
-
 import difflib
 import math
 import re

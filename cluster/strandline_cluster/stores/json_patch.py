@@ -7,8 +7,6 @@ and its *tokens* are the keys and array indexes between the slashes.
 The module supports `add`, `replace`, `remove` and `test`. No caller uses `move` or `copy`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any, Final

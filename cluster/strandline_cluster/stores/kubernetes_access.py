@@ -6,8 +6,6 @@ a pod normally uses its service account, and a process outside Kubernetes uses a
 Files are read once at startup. Only a token file is read again, because the kubelet rotates it while the process runs.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import logging

@@ -11,8 +11,6 @@ page, or plain text as in the API server's own 429.
 A watch is a stream of JSON objects, one per line: `{"type": "ADDED", "object": {...}}`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -12,8 +12,6 @@ operator has its own store instance. The methods of `ClusterStore` map to the AP
 See docs/design/cluster.md#objects and docs/design/cluster.md#kubernetes-as-the-store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

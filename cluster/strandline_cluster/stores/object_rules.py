@@ -10,8 +10,6 @@ The Kubernetes store runs the `check_` functions too, so all stores reject the s
 of a store do not need this module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -11,8 +11,6 @@ Every PartitionSet patch is built here, so that each write tests the state on wh
 `ClusterStore.patch_if(PARTITION_SET, ps.name, uid=ps.uid, tests=..., operations=...)`. The store tests the UID itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple

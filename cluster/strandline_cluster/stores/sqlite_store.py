@@ -16,8 +16,6 @@ processes' writes by polling SQLite's change counter every few milliseconds, whi
 `Engine`. A watch reads the events after its position, and then sleeps on its `_Watcher` until there may be more.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import sqlite3

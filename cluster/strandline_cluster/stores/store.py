@@ -25,8 +25,6 @@ These rules apply to every operation:
   delete its dependents.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ write would complete. After one timeout, all writes therefore get a long timeout
 Reads never queue behind writes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 SLOW_WRITE_TIMEOUT_S: Final = 35.0

@@ -13,8 +13,6 @@ that use manifests:
 `make manifests` writes the rules to `crds/`, and a test checks that they are current.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping

@@ -14,8 +14,6 @@ A file that the user names must be a manifest. A directory, however, may also ho
 data. Those are skipped with a message. Objects of other API groups, such as a Deployment, are skipped in both cases.
 """
 
-from __future__ import annotations
-
 import difflib
 import functools
 import os

@@ -10,8 +10,6 @@ quantity, but a minute in a duration. Quantities follow k8s.io/apimachinery/pkg/
 judged here as the API server's validation rules judge them.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from fractions import Fraction

@@ -19,8 +19,6 @@ as a name, and not by their position.
 Source: k8s.io/apiextensions-apiserver/pkg/apiserver/schema/cel.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

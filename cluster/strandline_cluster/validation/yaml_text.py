@@ -14,8 +14,6 @@ Files may contain passwords, so no message quotes a value. That is why the parse
 Python quotes its input. Each function imports the parser itself, so that a broker that reads no YAML never loads it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import unicodedata

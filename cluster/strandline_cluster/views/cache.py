@@ -22,8 +22,6 @@ Two more terms appear below:
   objects. It is saved under "position" and "lost".
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import itertools

@@ -7,8 +7,6 @@ stall the event loop, whereas `bytes.join` releases the lock.
     join_json({"ids": [b"1", b"2"], "name": b'"a"'}) == b'{"ids":[1,2],"name":"a"}'
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 import orjson

@@ -9,8 +9,6 @@ the partition again. Code that scans all slices can use `may_list`, `may_be_reas
 nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import operator
 from array import array

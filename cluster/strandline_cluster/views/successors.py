@@ -4,8 +4,6 @@ Such a *successor* only redirects requests. It is never saved, and the broker ta
 store's state is protected against rollbacks. An entry has no effect once the view has reached its leader epoch.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import NamedTuple
 from uuid import UUID

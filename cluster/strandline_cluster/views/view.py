@@ -29,8 +29,6 @@ guard's check waits until that check succeeds. An event that is newer than a con
 which relies on the `resourceVersion` of one kind being an increasing number.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

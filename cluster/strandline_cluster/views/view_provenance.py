@@ -16,8 +16,6 @@ and `encode_lost` in them, and passes them to `load` when it reads them again.
 Deleted AccessRules of Kafka clients are kept for a minute, and are written back only if the ClusterState was deleted too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any, Final, NamedTuple
 from uuid import UUID

@@ -20,8 +20,6 @@ probe confirms nothing, and the view lists on its usual schedule.
 `WatchProbe.catch_up` is for a broker that needs this confirmation now. It changes the slice itself if necessary.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

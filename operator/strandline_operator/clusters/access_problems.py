@@ -4,8 +4,6 @@
 of 0.7.0 that is open without saying so (see `kubernetes.openings`), and prints the lines that state it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Any, Final
 

@@ -23,8 +23,6 @@ Before it applies the policy Delete, the operator therefore waits up to 10 s for
 deletes nothing during a recovery or a hold.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -15,8 +15,6 @@ A StatefulSet that the Cluster does not own would avoid the restart. But its bro
 finalizer was removed by hand.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final
 

@@ -4,8 +4,6 @@ The operator cannot tell from an image's name which formats it supports. An unsa
 older broker itself, which rejects its volume and exits. The rolling update then waits at that pod.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final

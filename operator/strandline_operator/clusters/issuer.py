@@ -9,8 +9,6 @@ Two operator processes may run at once, and each could generate a CA. A Secret i
 changed since it was read. The process that loses abandons its plan, and uses the winner's CA in its next attempt.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

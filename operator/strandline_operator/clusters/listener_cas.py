@@ -9,8 +9,6 @@ with a short validity, so a punctual renewal never triggers the warning. They al
 Secret's `ca.crt`. The operator therefore reads the Secrets itself, and uses a fixed warning period.
 """
 
-from __future__ import annotations
-
 import base64
 from datetime import datetime, timedelta
 from typing import Final

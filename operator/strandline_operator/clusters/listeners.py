@@ -10,8 +10,6 @@ request. The Gateway API is an optional part of Kubernetes, so a reconciliation 
 them, and the other listeners work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 

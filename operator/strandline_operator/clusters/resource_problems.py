@@ -9,8 +9,6 @@ A scale-down takes a broker through two stages, which are reported differently. 
 partitions move away. Once it is empty and marked for removal it counts as *removed*, and only then may its pod end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 

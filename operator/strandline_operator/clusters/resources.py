@@ -38,8 +38,6 @@ The objects change under these rules, so that running brokers keep working:
 - Claims belong to a Cluster by the StatefulSet's names, never by their labels, which a copy has too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -12,8 +12,6 @@ recreates the cluster's state in Kubernetes. That pod has a StatefulSet of its o
 3. After the restore, `removal_of_restore` removes the pod.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 
 from strandline_cluster.bucket.restore_status import (

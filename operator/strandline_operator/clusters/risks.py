@@ -1,7 +1,5 @@
 """Finds the safeguards that a Cluster has given up in how its brokers run on Kubernetes, for `status.risks`. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from strandline_cluster.model.cluster import NO_AUTHENTICATION

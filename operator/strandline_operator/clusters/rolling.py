@@ -38,8 +38,6 @@ replaces until no pod is outdated and one is ready. An update that has begun nee
 for a node holds none.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace

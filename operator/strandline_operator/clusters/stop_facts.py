@@ -12,8 +12,6 @@ stored in an annotation of the PodDisruptionBudget, under a key that identifies 
     cordon/<node>/<time>        an update yields to the cordon that was added at this time, if the Node shows one
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -13,8 +13,6 @@ Three functions list claims, for different purposes:
     list_own_claims   those claims that are certainly the Cluster's    delete volumes with the Cluster
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -21,8 +21,6 @@ All actions have these fields:
   Cluster.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Any, Literal, NamedTuple

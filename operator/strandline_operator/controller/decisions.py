@@ -23,8 +23,6 @@ changes, such as the set of live brokers, all topics are examined (`_shared_inpu
 of a decision without a cache, and the control loop checks that periodically.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections import ChainMap

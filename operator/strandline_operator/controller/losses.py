@@ -9,8 +9,6 @@ sentences instead, which the caller shows to the user:
   the records of tenants.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator, Mapping

@@ -19,8 +19,6 @@ Sorting and counting thousands of topics for every decision would be slow. The c
 `TopicInventory` of the Topics and slices, updates it one object at a time, and lends it to each `World`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

@@ -8,8 +8,6 @@ Kopf's client when the process starts:
 - `restarting_failed_watches` keeps an error in a watch from ending the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -19,8 +19,6 @@ Some of Kopf's features are avoided on purpose:
 - Kopf would run a plain function in another thread, so the handlers that use the application are coroutines.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -15,8 +15,6 @@ ACLs in those settings (`authorizer_settings`).
 even while the spec has the field, because brokers notice its removal before they restart.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

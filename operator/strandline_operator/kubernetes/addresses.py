@@ -19,8 +19,6 @@ The results have three uses:
 - A listener's TLS certificate must cover the hosts of both kinds of address (`hosts_to_certify`).
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 from collections.abc import Iterable, Mapping

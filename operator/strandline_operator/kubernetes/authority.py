@@ -14,8 +14,6 @@ A CA and a server certificate are both stored as the three PEM files of a TLS Se
 An administrator can supply these files, so they are validated when they are loaded.
 """
 
-from __future__ import annotations
-
 import functools
 import ipaddress
 import secrets

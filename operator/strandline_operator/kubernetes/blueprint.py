@@ -20,8 +20,6 @@ spec.
 **An upgrade must not lock out clients.** A Cluster that 0.7.0 has left open stays open (see `openings`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple

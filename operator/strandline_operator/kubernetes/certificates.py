@@ -16,8 +16,6 @@ replace it, though. If the new CA's `ca.crt` lacks the root of a listener's cert
 The operator then publishes both roots, and leaves the certificate as it is until it expires or its Secret is deleted.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

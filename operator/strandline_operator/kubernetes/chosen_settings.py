@@ -10,8 +10,6 @@ A rejected setting could stop the brokers from starting, so it is left out of th
 the Cluster reports it. The other settings still apply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 

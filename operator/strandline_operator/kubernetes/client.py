@@ -11,8 +11,6 @@ To follow the objects of a kind, a caller lists them and then watches from the v
         ...
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import AsyncGenerator, Mapping

@@ -1,7 +1,5 @@
 """Parses `spec.listeners`, the ports on which a Cluster's brokers serve Kafka clients."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -8,8 +8,6 @@ A pod template from an earlier version of the operator may still mount a mutable
 *shared* ConfigMap stays until the template is generated again, and is removed with its last pod.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

@@ -34,8 +34,6 @@ A revision whose configuration is lost counts as unauthenticated. So does a pod 
 the operator has not seen.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ An admission policy may *pin* an image by appending the digest of its tag, as Ky
 The operator then reads another reference from a StatefulSet or a pod than it wrote, although the image is the same.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The fixed names in a Cluster's Kubernetes objects, and the digests from which further names are made."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from typing import Final

@@ -21,8 +21,6 @@ the ConfigMap, the Secret and the ServiceAccount.
   needs only its volume to restart.
 """
 
-from __future__ import annotations
-
 import base64
 import secrets
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ previous spec, and keeps the permissions that it needs for that spec. `observe` 
 which says nothing about what the spec wants.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final

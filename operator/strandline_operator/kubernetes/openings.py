@@ -8,8 +8,6 @@ Nothing records that a Cluster has openings. They are read from the brokers' con
 Cluster that is restored from its manifest comes back closed. This module goes with the support for 0.7.0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final

@@ -14,8 +14,6 @@ the inputs from which its template was built (`Origin`). The operator compares t
 A template without the pod's address also counts as a change of the version, because only earlier versions write one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto

@@ -16,8 +16,6 @@ not change under the applications that use it.
 The generated administrator has no User object, so its Secret belongs to the Cluster.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 from collections.abc import Iterable, Iterator, Mapping

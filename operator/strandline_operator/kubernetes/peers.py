@@ -13,8 +13,6 @@ peer have addresses in the `ipBlock` of another. In any such doubt it leaves the
 narrow, but it never admits a source that one of the lists rejects.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Sequence
 from typing import Final, NamedTuple

@@ -11,8 +11,6 @@ Backup tools restore objects without their owner references. Such an object is a
 of a desired object, and the digest shows that an operator created it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final

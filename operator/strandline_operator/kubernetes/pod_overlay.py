@@ -13,8 +13,6 @@ entry that would replace something of the operator's is *ignored*, and the rest 
 operator reports in the Cluster's status.
 """
 
-from __future__ import annotations
-
 import copy
 import posixpath
 from collections import Counter

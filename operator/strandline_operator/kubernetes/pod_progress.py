@@ -19,8 +19,6 @@ reset a deadline, whereas replacing the pod does.
 give, and `silent_failure` gives none in those cases.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from strandline_cluster.model import Object

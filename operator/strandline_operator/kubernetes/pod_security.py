@@ -17,8 +17,6 @@ pod, and ends with `_POD`. For example, this rule accepts a list of mappings who
 Some violations have a *waiver*, which is a value of the Helm chart with which an administrator allows them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple

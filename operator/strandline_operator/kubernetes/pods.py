@@ -15,8 +15,6 @@ The disappearance of a pod is not reported as an exit. A force-deleted pod may s
 its Lease can show that it has stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

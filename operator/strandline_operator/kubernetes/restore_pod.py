@@ -13,8 +13,6 @@ The pod must reach the bucket as a broker would, so its template is derived from
 - If the data comes from another bucket, called the *source*, the pod also mounts that bucket's credentials and CA.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from strandline_cluster.access.tenancy import matches

@@ -15,8 +15,6 @@ Everything is derived from the pods and their ConfigMaps without I/O, so a resta
 If the ConfigMap of a pod is gone, the authentication of its listeners is unknown, and they are treated as unprotected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto

@@ -18,8 +18,6 @@ client's TLS handshake (SNI) and passes the encrypted connection through, so all
 The functions do no I/O, and return the objects as the spec describes them. `exposure` adjusts them during an update.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 

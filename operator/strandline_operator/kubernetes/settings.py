@@ -1,7 +1,5 @@
 """The settings of an installation of the operator, which the Helm chart passes as environment variables."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields

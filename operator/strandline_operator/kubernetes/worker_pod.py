@@ -12,8 +12,6 @@ NetworkPolicy and Deployment, without any I/O. The caller describes what differs
   broker's.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any, Final

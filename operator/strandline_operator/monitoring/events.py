@@ -7,8 +7,6 @@ Kopf could post Events too, but its queue has no limit. This queue is limited, a
 notice is also logged, so the log remains complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -9,8 +9,6 @@ Kopf has a liveness endpoint of its own, but opens it only after the startup han
 waits in its startup handler until it becomes active, so it would fail its liveness probe.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterable

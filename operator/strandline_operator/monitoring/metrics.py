@@ -11,8 +11,6 @@ The process has one `OperatorMetrics`, and `http` serves its registry. Values ge
 In Prometheus' terms, a *family* is one metric with all its series, and a *collector* produces families at each scrape.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 

@@ -8,8 +8,6 @@ The metric has one series for each delayed change. Its value is the time at whic
 name the topic and the change, so that an alert can tell a user what to revert.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final

@@ -14,8 +14,6 @@ that returns. `ClusterOperation` therefore supervises its own tasks: if one task
 restarts them all after a short delay, until Kopf stops the daemon.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -10,8 +10,6 @@ The schemas come from `/openapi/v3`, which every authenticated client may read. 
 permission for CustomResourceDefinitions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping

@@ -12,8 +12,6 @@ A slow API server delays the renewals. The holder therefore waits long for each 
 recent write to the duration in the Lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

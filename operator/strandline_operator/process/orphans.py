@@ -13,8 +13,6 @@ reconciliation first reads the Cluster. An object in its Cluster's own namespace
 Cluster is missing. Any other object is *foreign*, and also depends on the namespaces that the Cluster allows.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import time

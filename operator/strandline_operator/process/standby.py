@@ -12,8 +12,6 @@ addresses of its probes. Without probes, it would hand over wrong verdicts after
 At the takeover, the operator drops stale observations, and lists again before its first decision.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

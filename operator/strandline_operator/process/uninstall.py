@@ -10,8 +10,6 @@ operator's pods, in the order that the chart's sync waves prescribe. Helm remove
 denied, and is then only logged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -15,8 +15,6 @@ are optional mounts, so a Mirror can be promoted after the source's Secret is go
 that its flush can end.
 """
 
-from __future__ import annotations
-
 from strandline_cluster.model import Cluster, Resource
 from strandline_cluster.reports.reasons import Reason
 from strandline_cluster.reports.workers import COPIER

@@ -17,8 +17,6 @@ A changed spec or Secret restarts the writer inside its pod, after the old write
 time of the writer's last status, so a writer that hangs counts as not reporting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

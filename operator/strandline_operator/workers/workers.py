@@ -15,8 +15,6 @@ nothing else.
 The resources have no finalizer. Kubernetes deletes their children with them, and the data that the worker wrote stays.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

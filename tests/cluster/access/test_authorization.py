@@ -4,8 +4,6 @@ All clients are anonymous and differ only by address. 127.0.0.1 has no permissio
 the permissions that it needs or with one missing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import logging

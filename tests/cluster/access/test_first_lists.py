@@ -1,7 +1,5 @@
 """A process that has just started must not take objects that it has not listed yet for deleted objects."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.security.tenants import HOME, SCRAM, tenant_site
 

@@ -1,7 +1,5 @@
 """A quota limits all connections that share it, including those that a client opens to escape a pause."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

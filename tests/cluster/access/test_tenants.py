@@ -1,7 +1,5 @@
 """A namespace is a tenant: it is confined to its prefix, and nothing that happens to it deletes records by accident."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Reads of records that are not in the page cache wait in threads, whatever happens to the log meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """Flipped bits on the volumes of three brokers are repaired from a good copy, or else reported as a loss."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

@@ -1,7 +1,5 @@
 """When disks fill during a bucket outage, producers are throttled, then rejected, and recover afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

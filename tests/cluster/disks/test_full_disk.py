@@ -1,7 +1,5 @@
 """A broker with a full disk gives up leadership, does not delay producers, and recovers."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """When brokers create, replace and delete their journal, and what a power failure leaves of journaled records."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 

@@ -1,7 +1,5 @@
 """A log fails on a running broker, and the cluster stops relying on any records that it lost."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

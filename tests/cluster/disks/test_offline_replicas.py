@@ -1,7 +1,5 @@
 """How Metadata, DescribeTopicPartitions and metrics report replicas on dead brokers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

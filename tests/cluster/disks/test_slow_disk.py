@@ -1,7 +1,5 @@
 """On a disk where every call that may block takes 200 ms, only the requests that depend on such a call wait."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from concurrent.futures import Executor

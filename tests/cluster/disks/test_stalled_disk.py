@@ -1,7 +1,5 @@
 """A broker whose disk stalls hands over its leaderships and returns by itself."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

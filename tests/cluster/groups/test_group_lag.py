@@ -1,7 +1,5 @@
 """Consumer group lag as the group coordinator reports it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

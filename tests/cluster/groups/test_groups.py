@@ -1,7 +1,5 @@
 """Consumer groups on real brokers, in every version of the group APIs."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import AsyncIterator, Mapping

@@ -1,7 +1,5 @@
 """The lag of a group counts the records that its consumers will receive, and no other offsets."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

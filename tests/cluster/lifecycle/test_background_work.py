@@ -1,7 +1,5 @@
 """Every background task of a broker restarts after a failure."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

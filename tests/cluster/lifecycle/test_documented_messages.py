@@ -5,8 +5,6 @@ applies the section's remedy, after which the status must be clean. What it has 
 apart from line breaks, the names of incidents and `...`. A failure prints the blocks to paste into the page's source.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import random

@@ -1,7 +1,5 @@
 """The background work of an idle cluster."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 from tests.simulation.schedule import Schedule, topics

@@ -1,7 +1,5 @@
 """Clients keep working while the cluster store works only in part. `ImpairedStore` has the checks."""
 
-from __future__ import annotations
-
 import pytest
 from tests.simulation.combined.impaired_store import ONE_BROKER
 from tests.simulation.combined.mode import fixed_schedule

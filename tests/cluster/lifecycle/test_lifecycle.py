@@ -1,7 +1,5 @@
 """A broker through clean stops, crashes, store outages, disk failures and topic deletions."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """Problems that brokers report, or derive from failing requests, reach the statuses of the Cluster and its Topics."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A broker of a large cluster lists the PartitionSets only if the probe cannot confirm its watch."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

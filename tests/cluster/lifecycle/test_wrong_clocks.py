@@ -1,7 +1,5 @@
 """One wrong clock deletes nothing early, and deletions resume."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

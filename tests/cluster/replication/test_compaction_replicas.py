@@ -1,7 +1,5 @@
 """All in-sync replicas of a compacted partition give the same `read_committed` view, whatever the cleaner removed."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import AsyncIterator

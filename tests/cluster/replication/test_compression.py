@@ -1,7 +1,5 @@
 """Replicas stay identical with `replica_compression`, and only followers in other racks get compressed responses."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.replica.compressed import SCENARIOS, run_compressed
 

@@ -1,7 +1,5 @@
 """The cluster moves away from one sick broker and takes it back, and demotes no broker for any other reason."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Consumers that read from the replica in their rack (KIP-392)."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A restarted broker gets no clients while its name may be outdated, and real faults are handled without that wait."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

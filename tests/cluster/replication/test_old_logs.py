@@ -3,8 +3,6 @@
 See docs/design/cluster.md#a-loss-belongs-to-one-log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """Produce and Fetch through a whole broker: bursts, long polls, sessions and errors."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from pathlib import Path

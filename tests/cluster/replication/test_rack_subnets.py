@@ -1,7 +1,5 @@
 """With `rack_subnets`, brokers infer the racks of consumers, count bytes by zone, and report unknown racks."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

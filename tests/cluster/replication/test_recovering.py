@@ -1,7 +1,5 @@
 """An unclean election of a replica that lacks uploaded records loses nothing that is in the bucket."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Replication between real brokers: fetching, acknowledgement, failover, rejoining the ISR and leadership handover."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

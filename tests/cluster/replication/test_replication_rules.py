@@ -1,7 +1,5 @@
 """Replication guarantees when replicas lag, diverge or fail while a request is waiting."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from datetime import timedelta

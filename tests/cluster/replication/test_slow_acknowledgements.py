@@ -1,7 +1,5 @@
 """Leaders report writes that succeed late, and name the cause."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A replica outside the ISR is elected only if the topic allows unclean elections."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A flush on three real brokers: the data that it uploads, the failures that it survives, and its report."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from uuid import UUID

@@ -1,7 +1,5 @@
 """A write-back hides the internal topics that a controller has created during a slow restore of the cluster store."""
 
-from __future__ import annotations
-
 import asyncio
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """A flush of a large cluster reads each slice once, in steps, and its caller rarely lists them."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from uuid import UUID

@@ -1,7 +1,5 @@
 """`spec.rebalance: Continuous` with real brokers, their load reports, the poller and the controller."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

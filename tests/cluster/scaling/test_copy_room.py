@@ -1,7 +1,5 @@
 """No new replica copies records that do not fit on its volume, whichever change has created the replica."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """A leaving broker retires once nothing references it, and stays retired whatever happens to it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

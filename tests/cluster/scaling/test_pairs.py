@@ -3,8 +3,6 @@
 tests/deep/test_pairs.py runs every pair of these events in both orders.
 """
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

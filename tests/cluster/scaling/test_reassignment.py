@@ -1,7 +1,5 @@
 """Reassignments, replication factor changes and preferred leader elections on real brokers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Kafka clients change the number of replicas partition by partition, and cancel such changes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

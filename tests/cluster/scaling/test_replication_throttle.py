@@ -1,7 +1,5 @@
 """A follower that catches up keeps to its rate limit and delays no other traffic, with and without KIP-73 throttles."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What restarts and evictions wait for, for how long, and what the status says meanwhile."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.operator.clusters.fake_kubernetes import BUDGET, NAME, NODES
 from tests.harness.operator.clusters.production_stage import on_production

@@ -1,7 +1,5 @@
 """A record that is rejected or reaches the delivery limit is archived only after its dead letter is committed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Brokers apply the group configs in the AccessRules of a User in place of those that clients have stored."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

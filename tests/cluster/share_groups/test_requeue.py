@@ -1,7 +1,5 @@
 """A requeue writes each failed job of its group and queue at least once, and names every job that it cannot write."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """ShareFetch and ShareAcknowledge on one broker: sessions, locks, long polls, failed writes, ACLs and limits."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -1,7 +1,5 @@
 """Share consumers on replicated logs: failover, truncation, transactions, compaction and tiered storage."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Three real brokers store topic manifests and group offsets in a directory bucket, and remove them again."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

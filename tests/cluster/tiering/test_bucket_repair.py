@@ -1,7 +1,5 @@
 """One flipped bit or one vanished object at a time, in each kind of object in the bucket, with three brokers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from functools import partial

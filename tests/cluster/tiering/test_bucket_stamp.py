@@ -1,7 +1,5 @@
 """The bucket stamp raises no false alarm, and does not stop the uploads of the cluster that owns the bucket."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The Cluster's status reports the health of the bucket, and Events report its changes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 See docs/design/tiering.md#compacted-topics.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

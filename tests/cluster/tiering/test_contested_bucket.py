@@ -3,8 +3,6 @@
 See docs/design/tiering.md#a-newer-bucket.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Retention, local retention and a filling volume have segments sealed before the upload deadline."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

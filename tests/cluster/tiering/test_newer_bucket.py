@@ -1,7 +1,5 @@
 """A clone or a restored backup of a cluster never damages a newer bucket (docs/design/tiering.md#a-newer-bucket)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from functools import partial

@@ -1,7 +1,5 @@
 """Tiered partitions on three real brokers that share a bucket: uploads, reads across both tiers, leaders that change."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

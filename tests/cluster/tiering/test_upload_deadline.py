@@ -1,7 +1,5 @@
 """The age of a record that is not in the bucket counts from its append, whatever happens to the brokers afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

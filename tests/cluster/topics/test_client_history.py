@@ -1,7 +1,5 @@
 """Brokers remember who has used a topic, and never call a topic idle whose use they may have lost."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 

@@ -1,7 +1,5 @@
 """An unset `min.insync.replicas` is 2 with three or more replicas, and never stops a healthy cluster."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

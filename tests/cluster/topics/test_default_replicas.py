@@ -1,7 +1,5 @@
 """A topic whose creator names no replication factor gets the cluster's default, as a target."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

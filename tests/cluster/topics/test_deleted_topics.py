@@ -1,7 +1,5 @@
 """Deleting, recreating, undeleting and purging topics, with a running broker and a bucket."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

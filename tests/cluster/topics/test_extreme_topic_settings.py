@@ -1,7 +1,5 @@
 """The lowest and the highest value of every topic setting stops neither the cleaner nor any other task."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.harness.brokers.extremes import LONG_MAX, logged_exceptions, write_keys

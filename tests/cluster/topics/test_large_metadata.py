@@ -1,7 +1,5 @@
 """A Metadata request for many partitions of other brokers is answered in steps, completely and in order."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from uuid import UUID

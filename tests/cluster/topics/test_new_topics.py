@@ -1,7 +1,5 @@
 """Requests that arrive before the leader has opened a new partition's log wait, and are served in order."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The built-in producer of `strandline perf` against real brokers, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """A transaction has the same outcome in all partitions, whatever happens to its coordinator."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -6,8 +6,6 @@ file, kafka-acls.sh uses another client, and other commands are rejected. Tests 
 they test only the client.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

@@ -4,8 +4,6 @@ The plugin also limits the wait for a transaction coordinator. By default librdk
 timeout cannot interrupt.
 """
 
-from __future__ import annotations
-
 import sys
 import types
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ For example, a test allows one second to create a topic and produce to it. A cal
 result, and every assertion is unchanged. Waits that a test expects to expire keep their length.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import threading

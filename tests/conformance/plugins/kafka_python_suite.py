@@ -9,8 +9,6 @@ Consumers get a lower default of `metadata_max_age_ms`, because of a race that f
 The plugin `kafka_python_deadlines` extends the suite's short deadlines.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

@@ -4,8 +4,6 @@ Plugins run in the suite's own environment, where Strandline is not installed an
 module therefore loads two modules by their paths, and all import only the standard library and `suites.PIP_TEST_TOOLS`.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import itertools
 import json

@@ -1,7 +1,5 @@
 """The batches that the differential test produces: systematic shapes, and seeded ones with and without mutations."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Each rule is named by the beginning of a list item in docs/reference/api-differences.md, which gives the reason.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """A broker that leads two partitions of topic `t`, and a client that produces to them."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any, cast

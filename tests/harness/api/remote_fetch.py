@@ -1,7 +1,5 @@
 """A broker with a tiered partition and a consumer connection, for tests of consumer Fetch requests."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine

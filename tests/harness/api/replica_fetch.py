@@ -1,7 +1,5 @@
 """A leader and a follower connection on a manual clock, for tests of replica Fetch requests."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable

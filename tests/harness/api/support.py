@@ -3,8 +3,6 @@
 The metadata view and the store are real. The controller is a minimal fake, and the test scripts the partitions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import inspect

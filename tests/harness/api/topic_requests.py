@@ -1,7 +1,5 @@
 """Builders for CreateTopics, CreatePartitions and AlterPartitionReassignments requests to a fake broker."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Topics without a replication factor on the brokers of `trio`, and the status that they get."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Requests the client history of brokers, as `strandline clients` does."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from strandline_broker.clients.report import CLIENTS_KEY, TOPIC_KEY_PREFIX, BrokerReport, decode_report

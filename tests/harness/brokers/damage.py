@@ -1,7 +1,5 @@
 """Damages the files of in-process brokers, and observes their repairs."""
 
-from __future__ import annotations
-
 from tests.harness.brokers.trio import TOPIC, Trio
 from tests.virtual.sim_disk import Inode
 

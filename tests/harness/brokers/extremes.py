@@ -1,7 +1,5 @@
 """A short workload for brokers and topics with extreme settings."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """A load that keeps the leaders of some partitions busy and writes little data: one small record per request."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import threading

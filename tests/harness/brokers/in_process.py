@@ -5,8 +5,6 @@ and every run is the same. `run_on_real_time` uses sockets, threads and files in
 which need TLS, SASL, HTTP or a real client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

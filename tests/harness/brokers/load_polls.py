@@ -1,7 +1,5 @@
 """The operator's polls of `/v1/tiers` for brokers on virtual time, which have no HTTP port and need no time for work."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 

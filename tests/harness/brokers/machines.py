@@ -3,8 +3,6 @@
 `in_process.cluster` picks the implementation that fits the running event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Attaches probes (`replica.probe`) to the partitions of all brokers in this process, and has the common faults."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

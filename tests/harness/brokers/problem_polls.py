@@ -1,7 +1,5 @@
 """The operator's polls of `/v1/problems` for brokers on virtual time, which have no HTTP port."""
 
-from __future__ import annotations
-
 import orjson
 
 from strandline_broker.monitoring.problem_report import move_report, problem_report, verification_report

@@ -1,7 +1,5 @@
 """A Kafka client that sends exactly the requests that a test builds, and helpers for Produce and Fetch."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import struct

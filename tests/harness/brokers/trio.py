@@ -1,7 +1,5 @@
 """Three in-process brokers that replicate one topic; see `in_process`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Mapping, Sequence

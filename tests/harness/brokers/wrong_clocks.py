@@ -4,8 +4,6 @@ Each scenario creates things that expire within a week, sets one clock a month o
 clocks advance together, and the things must expire.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

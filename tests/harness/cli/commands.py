@@ -3,8 +3,6 @@
 A test starts `PROGRAM` only if it needs a real process: for a terminal, a signal, a pipe or a shell.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

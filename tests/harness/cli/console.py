@@ -1,7 +1,5 @@
 """Starts `strandline console`, and sends requests to its HTTP API."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -4,8 +4,6 @@ It tests how the Kubernetes client maps that protocol to the store contract, and
 server cannot be made to produce. `tests/kubernetes` runs the same contract against a real API server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """A lease keeper over a SQLite store."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

@@ -4,8 +4,6 @@ A subclass implements `open_store`, and pytest collects the subclass. The tests 
 they also apply to an implementation that works over a network.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable

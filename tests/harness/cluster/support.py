@@ -1,7 +1,5 @@
 """Helpers for the tests of the cluster contract."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Coroutine

@@ -1,7 +1,5 @@
 """Helpers for coordinator tests: a loop with a manual clock, a scripted shard, and a leader partition on a real log."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

@@ -1,7 +1,5 @@
 """Consumer group requests for the raw client, and ways to wait for a group coordinator."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

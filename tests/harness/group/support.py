@@ -4,8 +4,6 @@
 fire in order, and appends commit in order.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from collections import Counter

@@ -23,8 +23,6 @@ STRANDLINE_REWRITE_TRACES=1 to write the actual effects into the files, and then
 | `reload` | another broker takes over |
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ The model checker covers every schedule with two records. These histories sample
 and concurrent uploads.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from uuid import UUID

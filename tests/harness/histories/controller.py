@@ -3,8 +3,6 @@
 `Trace` decides in both ways at every step and compares the results. A failure prints its commands in the trace format.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 

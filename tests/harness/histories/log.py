@@ -1,7 +1,5 @@
 """Compares a log with a plain list under random operations, on real files and on a disk that loses unsynced data."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

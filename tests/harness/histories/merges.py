@@ -3,8 +3,6 @@
 The logs have aborted transactions, clipped entries, names without a time, and batches without a time.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from itertools import pairwise

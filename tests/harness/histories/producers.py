@@ -4,8 +4,6 @@ The model is a list of all batches, including the offloaded ones. Its replay sha
 only some kinds of faults, because frequent truncations would keep every log short.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace

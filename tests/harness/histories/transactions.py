@@ -1,7 +1,5 @@
 """Runs random transactions on one log, and compares `read_committed` reads from every offset with a plain list."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field

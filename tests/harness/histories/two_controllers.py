@@ -4,8 +4,6 @@ Safety comes from the preconditions of each write and does not depend on a singl
 the controllers' views are, every stored version of a partition must be a legal transition from the previous version.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

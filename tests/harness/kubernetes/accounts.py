@@ -1,7 +1,5 @@
 """API clients that act as a ServiceAccount."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import ssl

@@ -1,7 +1,5 @@
 """Broker processes and a controller that use a real Kubernetes API server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

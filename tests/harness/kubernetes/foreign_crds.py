@@ -4,8 +4,6 @@ Copy the files there from `config/crd/standard` of github.com/kubernetes-sigs/ga
 `deploy/crds` of github.com/cert-manager/cert-manager (v1.21.1). Without the variable, the calling test is skipped.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

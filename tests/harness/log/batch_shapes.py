@@ -1,7 +1,5 @@
 """Batches that are built field by field, so that any field can be wrong. Their checksums are correct."""
 
-from __future__ import annotations
-
 import gzip
 import random
 import struct

@@ -1,7 +1,5 @@
 """Helpers for log cleaner tests: keyed batches, a synchronous cleaning, readers of a log, and a model."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, cast

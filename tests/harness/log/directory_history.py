@@ -10,8 +10,6 @@ restores directories, and damages and repairs their topic ids. `History` checks 
 - A purge leaves no directory of its topic.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 from dataclasses import dataclass, field

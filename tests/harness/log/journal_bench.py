@@ -3,8 +3,6 @@
 `Promises` records what the logs must and must not contain after any crash. A `Bench` is one process.
 """
 
-from __future__ import annotations
-
 import random
 import zlib
 from collections import defaultdict

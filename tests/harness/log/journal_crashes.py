@@ -4,8 +4,6 @@ The interruption is a power failure, a killed process or a failed call. Each sce
 record is durable only in the journal.
 """
 
-from __future__ import annotations
-
 import copy
 import errno
 import random

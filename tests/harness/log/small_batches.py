@@ -1,7 +1,5 @@
 """Random logs of small batches in every shape, for comparing the scanner's loops with the general code."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Helpers for log tests: batch builders, a disk with injectable failures, and readers that act as a consumer."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Helpers that write, end and read transactions in a log."""
 
-from __future__ import annotations
-
 from tests.harness.log.cleaner_support import batches_of, contents, keyed
 from tests.harness.log.support import NOW_MS
 

@@ -1,7 +1,5 @@
 """The cluster that the programs in `examples/` expect, and the commands that their pages show."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A copier's status in which every field is set."""
 
-from __future__ import annotations
-
 from strandline_workers.mirror.status import (
     MirrorStatus,
     PartitionStatus,

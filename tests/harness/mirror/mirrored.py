@@ -1,7 +1,5 @@
 """A following topic on the in-process cluster, the batches of a source, and a client of AppendMirrored."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.checks.committed_reads import read_committed

@@ -1,7 +1,5 @@
 """Two clusters of one broker each, and copiers between them, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -4,12 +4,10 @@ The guard always applies in the compiled form. In the uncompiled form it applies
 test and schedule that must also run compiled. tests/README.md lists the seams to use instead.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
-import inspect
 import operator
+from annotationlib import Format, get_annotations
 from collections.abc import Iterator
 from functools import cache
 from itertools import chain
@@ -50,7 +48,7 @@ def _is_inlined(owner: ModuleType | type, name: str) -> bool:
     After `from owner import name`, a hot module misses the patch in both forms alike. No module reads another
     module's private names.
     """
-    if name.startswith("_") or "Final" not in str(inspect.get_annotations(owner).get(name)):
+    if name.startswith("_") or "Final" not in get_annotations(owner, format=Format.STRING).get(name, ""):
         return False
     return any(value is owner for module in _hot_modules() for value in vars(module).values())
 

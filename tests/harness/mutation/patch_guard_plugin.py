@@ -1,7 +1,5 @@
 """Applies `patch_guard` to pytest's `monkeypatch`, to `unittest.mock.patch`, and to the tiers that also run compiled."""
 
-from __future__ import annotations
-
 import contextlib
 import pkgutil
 from collections.abc import Callable, Generator

@@ -1,7 +1,5 @@
 """Replaces attributes of the product for the duration of a block, outside of pytest too."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 from collections.abc import Iterator

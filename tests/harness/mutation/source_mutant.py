@@ -1,7 +1,5 @@
 """Breaks one rule of the product by changing the source of a function, so that the mutant keeps all its other behaviour."""
 
-from __future__ import annotations
-
 import inspect
 import textwrap
 

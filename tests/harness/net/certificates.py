@@ -1,7 +1,5 @@
 """Certificates for the TLS tests."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 from pathlib import Path

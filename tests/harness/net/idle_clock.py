@@ -1,7 +1,5 @@
 """An event loop with real sockets whose timers do not depend on how busy the machine is."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import time

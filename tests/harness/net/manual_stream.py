@@ -1,7 +1,5 @@
 """An event loop and a byte stream that a test drives by hand."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any

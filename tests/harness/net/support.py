@@ -1,7 +1,5 @@
 """A server whose handler is scripted by the first byte of each frame, and small clients for it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -6,8 +6,6 @@ On SIGUSR1 it shortens its Lease and stops renewing it, like a broker that hangs
 may suspend the process while it holds the write lock of the cluster store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

@@ -1,7 +1,5 @@
 """A bucket with topics and offsets of a lost cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from uuid import UUID

@@ -4,8 +4,6 @@ The same table runs against the validator of `strandline dev` and against a real
 every rule has a case, so the two validators must agree.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from dataclasses import dataclass

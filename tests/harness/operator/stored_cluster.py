@@ -1,7 +1,5 @@
 """The data directory of a stopped `strandline dev`, for tests of commands that read and write its store."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -5,8 +5,6 @@ store as users and brokers would. `step` decides once and applies the result, an
 left. Set REWRITE_TRACES=1 to write the actual output into the files, and then review the diff.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The users controller of one Cluster on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

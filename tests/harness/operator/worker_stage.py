@@ -1,7 +1,5 @@
 """One Mirror or Table named `move`, its controller, and a clock that the test advances."""
 
-from __future__ import annotations
-
 import random
 
 from tests.harness.open_cluster import opened

@@ -1,7 +1,5 @@
 """A server with an inter-broker listener whose responses a test scripts, and the peers that connect to it."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import struct

@@ -1,7 +1,5 @@
 """Three brokers that take restore points, with control over every step, and the restore of their bucket."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 See docs/design/backup.md#restore-points.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -4,8 +4,6 @@ Three brokers write plain, transactional and compacted topics. Like S3's replica
 Each restore allows gaps and starts a broker, from which a `read_committed` consumer reads every partition.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter, defaultdict

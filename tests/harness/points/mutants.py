@@ -1,7 +1,5 @@
 """Patches that each switch off one rule of restore points (docs/design/backup.md#restore-points)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Archivers that share a bucket, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine

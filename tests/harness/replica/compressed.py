@@ -1,7 +1,5 @@
 """Scenarios in which three brokers replicate with `replica_compression`. Tests and mutants share them."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from unittest.mock import patch

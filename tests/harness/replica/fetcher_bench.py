@@ -1,7 +1,5 @@
 """A replica fetcher with a scripted leader."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

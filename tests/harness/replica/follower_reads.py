@@ -1,7 +1,5 @@
 """Scenarios in which a consumer with a rack must leave its follower, or must stay. Tests and mutants share them."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.harness.brokers.in_process import now, until

@@ -1,7 +1,5 @@
 """Scenarios for consumers whose rack comes from their address. Tests and mutants share them."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.harness.brokers.raw_client import FETCH_V, fetch, row, values

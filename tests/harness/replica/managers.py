@@ -1,7 +1,5 @@
 """Builds a real replica manager, or only its table, without the rest of a broker."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A leader with many small objects, whose merges a test starts and observes."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Three in-process brokers in three racks, for consumers that fetch from followers (KIP-392)."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Helpers for replica tests: partitions on simulated disks, partition states, and single-replica leaders."""
 
-from __future__ import annotations
-
 from strandline_broker.replica.partition import Partition
 from strandline_cluster.model import PartitionState, ReplicaRef
 

@@ -1,7 +1,5 @@
 """A leader partition with sealed segments, and a bucket to which they are uploaded."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

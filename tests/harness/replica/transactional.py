@@ -1,7 +1,5 @@
 """Writes transactions to one partition as clients and coordinators do, and reads them with `read_committed`."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Iterator
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """A new Cluster with `spec.bootstrap`, its controller and its restore, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

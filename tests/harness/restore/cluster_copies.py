@@ -1,7 +1,5 @@
 """Clusters on virtual time that share a bucket: an original, and copies from a backup of its store and volumes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

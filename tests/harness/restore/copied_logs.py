@@ -1,7 +1,5 @@
 """Copies the cluster `OLD` as a restore does, and reads the copy without a broker."""
 
-from __future__ import annotations
-
 import functools
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Damages the directory bucket of one stopped cluster. Each of `DAMAGES` returns the text that a drill must print."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

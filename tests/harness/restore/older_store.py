@@ -1,7 +1,5 @@
 """Three in-process brokers whose store a test backs up, restores or loses. Only for virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

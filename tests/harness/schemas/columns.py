@@ -1,7 +1,5 @@
 """Runs `ColumnDecoder` without a process or a socket. Requests and responses still pass through `marshal`."""
 
-from __future__ import annotations
-
 import json
 import marshal
 from collections.abc import Sequence

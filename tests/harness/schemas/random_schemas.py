@@ -4,8 +4,6 @@ Each value has two forms: the one that Confluent's serializer takes, and the JSO
 Neither comes from Strandline's code.
 """
 
-from __future__ import annotations
-
 import base64
 import itertools
 import math

@@ -3,8 +3,6 @@
 Each format has a topic `FORMAT-orders`. Its schema references a Customer, and its second version adds the field `note`.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import tempfile

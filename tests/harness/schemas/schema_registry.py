@@ -3,8 +3,6 @@
 Like Karapace, it serves Protobuf as `.proto` text, and fails `format=serialized`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

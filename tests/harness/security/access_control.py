@@ -9,8 +9,6 @@
    the Users may come from a backup (docs/design/cluster.md#access-control-fails-closed).
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

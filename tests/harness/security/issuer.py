@@ -1,7 +1,5 @@
 """An HTTP server that publishes the signing keys of a token issuer."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

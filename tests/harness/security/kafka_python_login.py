@@ -1,7 +1,5 @@
 """Authenticates with kafka-python, which retries a rejected login until its timeout and only logs the reason."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import warnings

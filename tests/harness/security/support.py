@@ -1,7 +1,5 @@
 """Users, authentication helpers, and a SCRAM client that shares no code with the server."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -3,8 +3,6 @@
 Manifests pass the CRDs' validation, as on Kubernetes. The Cluster `test` is in the namespace `kafka`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Signing keys and service account tokens for OAUTHBEARER tests."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

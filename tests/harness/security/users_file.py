@@ -1,7 +1,5 @@
 """A users file that a test can rewrite."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A fake broker with the state that the HTTP routes and metrics read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads dead letters from a partition's leader."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from strandline_broker.replica.partition import Partition

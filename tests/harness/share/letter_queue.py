@@ -1,7 +1,5 @@
 """Configures dead letters for the group of `share_queue`, rejects its records, and reads the letters."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

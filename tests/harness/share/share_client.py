@@ -11,8 +11,6 @@ Every call takes the connection to use, so that a test can send any request to a
     await member.acknowledge(client, {member.partitions[0]: [Ack(0, 0, ACCEPT)]})
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Share consumers at a partition leader, without a group coordinator. They belong to group `g` and read topic `t`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

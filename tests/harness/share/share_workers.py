@@ -1,7 +1,5 @@
 """A share consumer of confluent-kafka in a known state, for tests of what commands and pages show."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

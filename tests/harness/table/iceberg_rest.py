@@ -4,8 +4,6 @@ It checks a commit's requirements, as every catalog does. A `Service` adds the r
 docs/guides/iceberg.md lists.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.server
 import json

@@ -1,7 +1,5 @@
 """Converts records to a table's rows without a catalog, a process or a socket, and writes records in each format."""
 
-from __future__ import annotations
-
 import io
 import json
 from types import SimpleNamespace

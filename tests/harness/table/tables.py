@@ -1,7 +1,5 @@
 """An Iceberg catalog for tests, and writers for it that run in the test's process."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Three brokers that take tails, with separate control over the steps of points and of tails."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

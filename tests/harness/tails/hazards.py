@@ -5,8 +5,6 @@ it breaks a promise, so a patch that merely crashes a broker or stalls the scena
 docs/design/backup.md#tails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """The hazards of partitions that lag, and of the pieces of points. `hazards` explains how scenarios state promises."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Patches that each switch off one rule of tails (docs/design/backup.md#tails)."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from tests.harness.mutation.source_mutant import mutate

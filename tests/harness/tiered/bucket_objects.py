@@ -1,7 +1,5 @@
 """Writes and verifies whole bucket objects in one call. Brokers encode snapshots in slices and read segments in chunks."""
 
-from __future__ import annotations
-
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import PartitionKeys
 from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot, encode_offsets

@@ -1,7 +1,5 @@
 """Fills test buckets with valid segment objects of real batches, manifests, pages, topic manifests and offsets."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 from itertools import pairwise

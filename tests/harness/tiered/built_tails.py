@@ -10,8 +10,6 @@
 Each point and each tail advances the source's clock by `STEP_MS`.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import NamedTuple
 from uuid import uuid5

@@ -1,7 +1,5 @@
 """A compacted topic on three in-process brokers with a bucket, and its restore into a new cluster."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Builders and Hypothesis strategies for manifests."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from hypothesis import strategies as st

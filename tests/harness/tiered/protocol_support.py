@@ -1,7 +1,5 @@
 """A leader with a model of its local log and its bucket, for tests of the tiering protocol."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Three brokers with quiet partitions, in which every record gets a segment of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

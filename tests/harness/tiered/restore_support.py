@@ -1,7 +1,5 @@
 """Topic keys and tier settings for restore tests."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from uuid import UUID
 

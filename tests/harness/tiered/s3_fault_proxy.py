@@ -4,8 +4,6 @@ It serves one request per connection and buffers whole requests in memory. Heade
 so signatures stay valid.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """Sample bucket objects and the golden files that hold their encodings."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Lowers the limit of small segments in broker processes. No setting does that, and a test cannot wait for 50,000."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 
 from tests.real.startup_code import with_startup_code

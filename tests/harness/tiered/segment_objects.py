@@ -1,7 +1,5 @@
 """Segment objects for tests: a log of pattern bytes with an index entry every few KiB."""
 
-from __future__ import annotations
-
 import struct
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """The contract of an object store, as a test suite. Subclass `StoreContract` and implement `open_store`."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

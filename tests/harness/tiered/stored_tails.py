@@ -1,7 +1,5 @@
 """Stores a restore point and tails of real batches for one partition, to test the tools that inspect a bucket."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tests.harness.tiered.bucket_support import OLD, ORDERS, WRITTEN_MS, log_of

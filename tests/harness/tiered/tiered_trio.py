@@ -1,7 +1,5 @@
 """A tiered topic on three in-process brokers: numbered records, written and read across both tiers."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.harness.brokers.in_process import until

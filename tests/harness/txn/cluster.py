@@ -1,7 +1,5 @@
 """A transactional producer, a `read_committed` consumer and topic deletion for the in-process cluster."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from tests.harness.brokers.in_process import eventually, until

@@ -1,7 +1,5 @@
 """A transactional producer for in-process brokers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Drives a transaction shard from a test, with a manual clock, scripted append outcomes, and markers to confirm."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

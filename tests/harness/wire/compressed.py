@@ -1,7 +1,5 @@
 """Takes compressed Fetch responses apart, for tests, mutants and fuzz targets."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 

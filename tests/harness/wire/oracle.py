@@ -1,7 +1,5 @@
 """Uses kio, an independent codec generated from Kafka's schemas, as an oracle, with Hypothesis strategies for messages."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import io

@@ -1,7 +1,5 @@
 """The base of the worlds of rollbacks and tails. A state is a named tuple, and a mutant is the name of a disabled rule."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The worlds and mutants of rollbacks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from types import ModuleType

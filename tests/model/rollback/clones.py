@@ -9,8 +9,6 @@ The order of a check's requests is restated from `tiering.stamps`.
 - A running original never rejects writes, and a cluster without a copy never finds the bucket newer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import cache

@@ -11,8 +11,6 @@ the other.
 See docs/design/tiering.md#a-newer-bucket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import NamedTuple

@@ -5,8 +5,6 @@ the product's allocator with a different seed for each process. It shows that no
 the chance of an overlap. The mutant uses a durable counter instead.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from itertools import islice

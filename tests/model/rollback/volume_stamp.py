@@ -5,8 +5,6 @@ restore must be detected if the broker started or stopped cleanly after the back
 a newer stamp. The rules are restated here, not imported. See docs/design/cluster.md#stamps-show-which-copy-is-old.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@ here a stamp only says whether the broker has run since the backup. The rules ar
 See docs/design/cluster.md#the-newest-view-is-written-back and docs/design/cluster.md#old-intent-waits-for-a-person.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

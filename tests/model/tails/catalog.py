@@ -1,7 +1,5 @@
 """The worlds and mutants of tails."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -6,8 +6,6 @@ tail has ever had. A point here has no pieces, as in format 10 or if the old cha
 `may_delete_tails` are the product's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 from uuid import UUID

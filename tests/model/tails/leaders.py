@@ -6,8 +6,6 @@ that was acknowledged before its offsets were captured. The digest and `may_skip
 docs/design/backup.md#taking-a-tail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from itertools import combinations

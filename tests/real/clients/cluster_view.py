@@ -1,7 +1,5 @@
 """Queries one broker over a raw socket for the leader and the ISR of every partition."""
 
-from __future__ import annotations
-
 import struct
 import time
 from collections.abc import Callable, Iterable

@@ -3,8 +3,6 @@
 Every function fails if a single record is missing, because a broker that loses or rejects records must not look fast.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Mapping, Sequence

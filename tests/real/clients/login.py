@@ -3,8 +3,6 @@
 Like `tests.real.clients.requests`, this module shares no code with the product's client.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Reads the metrics of a running broker."""
 
-from __future__ import annotations
-
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 from tests.real.clusters import StrandlineCluster

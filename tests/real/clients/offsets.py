@@ -1,7 +1,5 @@
 """Reads a group's committed offsets from a cluster whose leaderships may be moving, as they do after a start."""
 
-from __future__ import annotations
-
 import logging
 import time
 

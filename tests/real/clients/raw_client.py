@@ -1,7 +1,5 @@
 """Producers on raw sockets that do minimal work per request, so that measured times reflect the broker."""
 
-from __future__ import annotations
-
 import gc
 import selectors
 import socket

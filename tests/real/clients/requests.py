@@ -4,8 +4,6 @@ The product's codec is deliberately not used, so that a bug in it cannot hide in
 message schemas of Apache Kafka 4.2, in versions that common clients send.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Uses librdkafka's share consumers to read a topic as a work queue."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 Each record carries its send time, so an acknowledgement shows whether the record was sent after a fault.
 """
 
-from __future__ import annotations
-
 import struct
 import threading
 import time

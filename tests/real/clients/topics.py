@@ -1,7 +1,5 @@
 """Creates, changes and deletes topics. They have three replicas, unless the cluster is a single broker."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from confluent_kafka import OFFSET_END, KafkaException, TopicPartition

@@ -1,7 +1,5 @@
 """Java programs that can be killed and started again."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 A pom lists the jars, which are stored in the repository's `.cache/` directory. Maven's own settings choose the source.
 """
 
-from __future__ import annotations
-
 import fcntl
 import re
 import shutil

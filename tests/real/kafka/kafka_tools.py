@@ -4,8 +4,6 @@ A tool spends most of its CPU time loading classes and compiling code that runs 
 compiler, and the first run of each tool writes a class data archive that later runs map into memory.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

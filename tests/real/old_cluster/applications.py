@@ -1,7 +1,5 @@
 """Runs the real applications of `workload.py`, and reads what they report."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple

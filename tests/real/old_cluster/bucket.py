@@ -4,8 +4,6 @@ The objects are tiny. Their topic has a tiny segment size too, so leaders do not
 MiB.
 """
 
-from __future__ import annotations
-
 import struct
 import time
 from pathlib import Path

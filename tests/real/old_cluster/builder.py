@@ -12,8 +12,6 @@ Only the topic `archive` is tiered, because brokers would otherwise begin by upl
 `payments`, `totals`, `orders` and `jobs` stay empty, so that real applications can use them at once.
 """
 
-from __future__ import annotations
-
 import fcntl
 import shutil
 import time

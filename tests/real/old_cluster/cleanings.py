@@ -8,8 +8,6 @@ A cleaning is due when the dirty part is large enough beside the other two. It r
 transaction markers. The next cleaning gives these markers a delete horizon, and the first one after that time removes them.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tests.real.old_cluster.workload import DAY_MS, MINUTE_MS

@@ -4,8 +4,6 @@ The batches have the keys, flags and sizes of the real ones, which `tests.crash.
 offset is 0, so real applications can continue from this state. A commit's `number` counts from the cluster's creation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple

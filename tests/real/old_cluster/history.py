@@ -4,8 +4,6 @@ Time passes in blocks of one or ten minutes. All commits of one client within a 
 their offsets. Moments are milliseconds since the cluster's creation.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence

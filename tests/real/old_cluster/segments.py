@@ -4,8 +4,6 @@ A batch's checksum does not cover its offset. A run of equal batches is therefor
 offsets are filled in. Each log is written on one volume, and the other replicas get hard links to its sealed segments.
 """
 
-from __future__ import annotations
-
 import array
 import os
 import shutil

@@ -12,8 +12,6 @@
 `EverydayApplications.java` has the real applications, and `commits.py` calculates what they write.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 MINUTE_MS = 60_000

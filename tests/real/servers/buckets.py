@@ -4,8 +4,6 @@ The raw clients know nothing about segments: they get byte ranges and check only
 aiobotocore, and for a directory it is `pread` in threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -3,8 +3,6 @@
 All raise `tests.real.kafka.kafka_jars.KafkaUnavailableError` if Java, Maven or the jars are missing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Helpers for a real API server: CRDs, namespaces and raw requests."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Awaitable, Callable, Sequence

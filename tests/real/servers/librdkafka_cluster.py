@@ -3,8 +3,6 @@
 confluent-kafka can start this cluster, but has no methods to control it, so this module calls the C functions.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from ctypes import CDLL, c_char_p, c_size_t, c_void_p

@@ -1,7 +1,5 @@
 """Runs moto's S3 server in the test's process, on a free port."""
 
-from __future__ import annotations
-
 import logging
 import urllib.request
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Each connection has a limited rate towards the server, so a small request overta
 reorder what it forwards.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

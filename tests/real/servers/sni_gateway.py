@@ -1,7 +1,5 @@
 """A gateway for TLSRoutes: a real haproxy that selects the backend by the server name of the TLS handshake."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import socket

@@ -15,8 +15,6 @@ downloaded once from conda-forge into `.cache/programs`. Exit status 69 means th
 was not run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -3,8 +3,6 @@
 A *canary* writes one record after another to a partition, and reads each record back from every rack.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from math import inf

@@ -1,7 +1,5 @@
 """Executes the steps of a calm schedule, as an administrator, Kubernetes and the operator would."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Each mutant removes a rule that protects a healthy cluster, and has a calm schedule that notices."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from tests.harness.mutation.patching import Patch

@@ -3,8 +3,6 @@
 Brokers and controllers keep their default timeouts. The steps run in order, so a step's time is its earliest start.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Grants and revokes ACLs during a schedule. A Cluster that is restored at the end must have exactly these ACLs."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

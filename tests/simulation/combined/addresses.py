@@ -1,7 +1,5 @@
 """Each restart gives a broker a new address, while peers and clients still resolve its name to the old one."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

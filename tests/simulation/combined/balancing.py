@@ -1,7 +1,5 @@
 """`spec.rebalance: Continuous`: the operator moves partitions off an overloaded broker while everything else happens."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import TYPE_CHECKING, Any

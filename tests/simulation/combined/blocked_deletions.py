@@ -3,8 +3,6 @@
 `Points` checks that later points cover every partition, and that a restore has the records that the point promised.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import TYPE_CHECKING, Any

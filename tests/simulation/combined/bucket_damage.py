@@ -5,8 +5,6 @@ away, the damage is undone, as by an administrator who puts the object back. Loc
 except on a full volume that has not learned of the damage.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Mutants that switch off the verification or the repair of objects in the bucket."""
 
-from __future__ import annotations
-
 from tests.harness.mutation.patching import Patch
 from tests.simulation.combined.bucket_damage import KEPT_TOPIC
 from tests.simulation.combined.mutants import CombinedMutant

@@ -11,8 +11,6 @@
 | `check_upload_deadline` | every record below the last stable offset reaches the bucket within the deadline |
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping

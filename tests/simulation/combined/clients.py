@@ -1,7 +1,5 @@
 """The clients of a combined schedule. They write keyed records and tombstones to all topics, and read them back."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The other features notice a loss, because their records, offsets and producers w
 watches two things that do expire during a run: a record with a short retention, and the grace periods of deleted topics.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

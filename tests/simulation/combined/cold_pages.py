@@ -1,7 +1,5 @@
 """Kernels that evict file names and pages, so that readers wait for loads while the other features change the logs."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import TYPE_CHECKING, Any

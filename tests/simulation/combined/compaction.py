@@ -1,7 +1,5 @@
 """The log cleaner with a short `delete.retention.ms`, and replicas that are unavailable for longer than that."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Leaders compress their responses to followers while the other features and faults continue."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Periods in which the brokers' event loops are contended. Simulated work takes no time, so it would never wait."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

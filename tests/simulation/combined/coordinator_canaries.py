@@ -4,8 +4,6 @@ Each canary repeats one unit of work and retries as Kafka's clients do. `Status`
 canaries use a topic and groups of their own, so the checks of the other features do not see them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from abc import ABC, abstractmethod

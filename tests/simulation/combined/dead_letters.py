@@ -1,7 +1,5 @@
 """Gives the share group a dead-letter topic, which sometimes does not accept letters. `Shares` checks the letters."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """A User declares the share group's configs, so no client sets them. `Shares` checks the deliveries and the letters."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

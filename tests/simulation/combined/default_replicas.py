@@ -3,8 +3,6 @@
 No client uses the topic. The checks of the other features show that its creation and growth disturb nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

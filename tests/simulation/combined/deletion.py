@@ -3,8 +3,6 @@
 The steps change Topic objects in the cluster store, as `kubectl` does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -4,8 +4,6 @@ Which drawn seed exercises a rare case changes with the product's timing. These 
 still work, without depending on a seed.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Each schedule injects a fault that excuses an error in one place. The mutant raises that error in another place.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from tests.harness.mutation.patching import Patch

@@ -1,7 +1,5 @@
 """The interface of a feature of the combined mode, and the state that all features of one run share."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator

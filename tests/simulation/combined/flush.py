@@ -1,7 +1,5 @@
 """Flushes under faults. Everything that was committed before the request must be in the bucket when a flush completes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The manifests of one namespace, and a GitOps tool that applies them to a restored store."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_cluster.bucket.flush import ANNOTATION_REQUEST

@@ -1,7 +1,5 @@
 """One group whose members use both protocols, so it is converted back and forth. A partition must have one owner."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import struct

@@ -1,7 +1,5 @@
 """The records that the clients of a combined schedule wrote and read. The checks take expected values only from here."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """A job takes a new transactional id for each commit, as Flink does, while coordinators expire superseded ids."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

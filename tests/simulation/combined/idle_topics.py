@@ -3,8 +3,6 @@
 The other topics are in use until the end, so they could not show that a broker has lost its client history.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -5,8 +5,6 @@ applies one to the recovered cluster at the end of a schedule. No other fault ca
 the time *during* the fault. The simulator's Leases last 4 s instead of 10 s, and the time limits are scaled likewise.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

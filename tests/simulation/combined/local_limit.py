@@ -1,7 +1,5 @@
 """Brokers reach their limit of small segments. `Tiering`, `BucketDamage`, `Records` and `Restore` check the records."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

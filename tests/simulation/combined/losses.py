@@ -1,7 +1,5 @@
 """Counts of lost records stay within what was deleted, and include the records after an overtaken offset."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

@@ -5,8 +5,6 @@ acknowledged record is missing afterwards. In every schedule without a loss or a
 See docs/design/cluster.md#lost-objects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

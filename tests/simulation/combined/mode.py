@@ -4,8 +4,6 @@ To add a feature, write a subclass of `Feature` in this package and add it to `F
 random generator, so the other features keep their steps.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Awaitable, Callable, Collection, Iterator

@@ -1,7 +1,5 @@
 """Reassignments, preferred leader elections and scaling."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

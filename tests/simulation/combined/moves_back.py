@@ -1,7 +1,5 @@
 """Two moves in quick succession: the first drops a follower whose watch lags, and the second adds it again."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Mutants that break a rule where two features meet. `tests/simulation/mutants.py` joins the tables of all modes."""
 
-from __future__ import annotations
-
 import functools
 from dataclasses import dataclass, replace
 from typing import Any

@@ -5,8 +5,6 @@ restore, an administrator syncs Git and sets the annotations that the status nam
 but the other features' changes to the store wait until the recovery is complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

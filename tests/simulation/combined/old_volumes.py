@@ -7,8 +7,6 @@ restored before the other faults begin.
 See docs/design/cluster.md#an-older-copy-never-overwrites-a-newer-one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import TYPE_CHECKING, Any

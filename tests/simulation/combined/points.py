@@ -4,8 +4,6 @@ The same check applies to a restore as of the next second, from the versions tha
 the point, the restore must keep the promise of the last one. A restore of the newest uploads must have its records too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

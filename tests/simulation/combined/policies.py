@@ -1,7 +1,5 @@
 """Changes of the compacted topic's `cleanup.policy`, and outages of the bucket during which it loses tombstones."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

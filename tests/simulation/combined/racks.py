@@ -1,7 +1,5 @@
 """Consumers with an explicit or inferred rack read from a follower while the other features and faults continue."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Transactions and plain writes across all topics, and the final replay of every in-sync replica."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ Every declared Topic has `deletionPolicy: Delete`, and yet the topic must never 
 directly, so no fault can stretch the time between a prune and the apply of the new name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

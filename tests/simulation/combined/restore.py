@@ -4,8 +4,6 @@ During the run, every authoritative manifest of a compacted partition is replaye
 lost at that moment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterator

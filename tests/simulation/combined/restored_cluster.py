@@ -1,7 +1,5 @@
 """Restores a copy of the bucket as `spec.bootstrap` does, and reads the new cluster as its clients would."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A typo in a Topic's `retention.ms`, which is reverted within the Cluster's grace period."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Mutants that show that the checks of rollback schedules can fail, for a missed alarm and for a false one."""
 
-from __future__ import annotations
-
 from tests.simulation import alarms
 from tests.simulation.combined import lost_sets, old_store
 from tests.simulation.combined.mutants import CombinedMutant

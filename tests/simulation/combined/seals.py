@@ -1,7 +1,5 @@
 """One broker requests seals as if its volume were filling up. `Tiering`, `Records` and `Restore` check the records."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

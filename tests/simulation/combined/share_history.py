@@ -1,7 +1,5 @@
 """What the leaders delivered to one share group, what its workers acknowledged, and the rules that connect the two."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping

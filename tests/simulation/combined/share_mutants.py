@@ -1,7 +1,5 @@
 """Mutants that break a rule of share groups or tenants."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.harness.mutation.patching import Patch

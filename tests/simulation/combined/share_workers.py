@@ -1,7 +1,5 @@
 """The members of a share group. They keep a share session with each leader, as Kafka's consumer does."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import zlib

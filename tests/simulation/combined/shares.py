@@ -1,7 +1,5 @@
 """Share groups on all topics, with workers that join, leave, die and pause. `share_history.py` has the rules."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """A broker is slow or cut from its peers for long enough to be demoted, while the other features and faults continue."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import TYPE_CHECKING, Any

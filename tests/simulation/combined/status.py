@@ -7,8 +7,6 @@ clients have stopped. During that outage, the canaries of `coordinator_canaries.
 and fetch from a share group.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """Mutants that each remove one rule for a cluster store that works only in part."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.harness.mutation.patching import Patch

@@ -3,8 +3,6 @@
 The checks of the other features show that nothing is lost, split or delivered again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterable

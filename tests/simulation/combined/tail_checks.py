@@ -1,7 +1,5 @@
 """What a restore with tails must return in addition to the records, as pure functions. `points.py` runs the restore."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING

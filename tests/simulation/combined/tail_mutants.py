@@ -1,7 +1,5 @@
 """Mutants that show that each check of tails can fail. `tests/harness/tails` has a mutant for each rule of the product."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -3,8 +3,6 @@
 `Points` loses the cluster and checks the restores, with or without tails. See docs/design/backup.md#tails.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@
 and renames the User of its reports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Tiered topics, faults of the bucket, DeleteRecords, and the upload deadline."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

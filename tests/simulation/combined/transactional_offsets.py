@@ -3,8 +3,6 @@
 Each producer has its own group, and sends a higher offset in each transaction. An offset therefore names its transaction.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -7,8 +7,6 @@ eager compaction    A topic keeps its tombstones for 100 ms.
 unreplicated topic  A topic needs all its replicas in sync, and its producer waits only for the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

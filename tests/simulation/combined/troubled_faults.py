@@ -4,8 +4,6 @@ The other features check their own topics beside these. Here, a restore to a poi
 whole, or stall because of them. No topic has a single replica, because the faults may wipe a volume.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator, Mapping

@@ -8,8 +8,6 @@ From a minute after the last start or stop, the bucket is copied twice: at a ran
 oldest. A restore of each copy may lose 15 s of each partition. Only the offline topic may lag.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator, Mapping

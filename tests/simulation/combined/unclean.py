@@ -3,8 +3,6 @@
 Only the share group reads it. The checks of the other features assume that no record is lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Switches the uploads of a topic off and on. `Tiering`, `Records` and `Restore` check that no record is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

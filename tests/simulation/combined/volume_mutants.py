@@ -1,7 +1,5 @@
 """Mutants that switch off a rule for hanging or damaged volumes."""
 
-from __future__ import annotations
-
 import dataclasses
 from dataclasses import dataclass
 

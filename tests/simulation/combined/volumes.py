@@ -5,8 +5,6 @@ lost. Brokers send records without verifying them. A client's read of a damaged 
 consumer which checks CRCs and retries. Brokers get the damaged bytes, from their own volume and from each other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

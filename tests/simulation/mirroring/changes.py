@@ -1,7 +1,5 @@
 """An administrator who removes and resets things in the source, and who reads both clusters after the promotion."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -1,7 +1,5 @@
 """Compares the target and the copier's status with the source's history. Each check yields (rule, text)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 

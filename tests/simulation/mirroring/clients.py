@@ -1,7 +1,5 @@
 """The clients of a mirror schedule. The same producers write to the source, and to the target after its promotion."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple

@@ -5,8 +5,6 @@ is left out if the source has changed it since the request. That never happens i
 except through retention.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ A probe reads each leader's log when its high watermark advances, before compact
 the copier nor a fetch is involved. An unclean election replaces records, so `u` has one history for each leader epoch.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Mutants of the broker and the copier. Each names the rule that must detect it, so every check is shown to fail."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from dataclasses import replace

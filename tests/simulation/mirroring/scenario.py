@@ -7,8 +7,6 @@
 4. Producers write to the target. Consumers must find their records after the copied ones, under both isolation levels.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ The source has three topics. `t` is tiered, and `c` is compacted; both get trans
 The details of a step name the `side` that it acts on.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The two clusters of a mirror schedule, each with its own network, store and bucket, and the copiers that reach both."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

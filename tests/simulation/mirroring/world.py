@@ -1,7 +1,5 @@
 """Everything that a mirror schedule runs, and the steps that act on it."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

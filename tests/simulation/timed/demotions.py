@@ -1,7 +1,5 @@
 """Scenarios for `run_timed` in which a broker must be demoted, or must not. Tests and mutants share them."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.simulation.sickness import freeze, sick

@@ -1,7 +1,5 @@
 """A simulated cluster with the product's default timeouts, and a producer for each partition that times its writes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """TLS between brokers: which peers are trusted, when plaintext is allowed, and the key that survives restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

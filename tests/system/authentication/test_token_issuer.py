@@ -1,7 +1,5 @@
 """Token issuers on loopback: one that behaves like the Kubernetes API server, and one found through discovery."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A token issuer on loopback whose HTTPS certificate comes from a private CA."""
 
-from __future__ import annotations
-
 import ssl
 
 from aiohttp import web

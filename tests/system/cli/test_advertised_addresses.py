@@ -1,7 +1,5 @@
 """Commands against a cluster that advertises an unreachable address, as it does behind `kubectl port-forward`."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

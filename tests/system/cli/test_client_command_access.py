@@ -1,7 +1,5 @@
 """The client commands with Java's TLS settings, with minimal ACLs, and on topics with transactions."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`produce`, `consume`, `groups` and `topics` against `strandline dev`, as people and scripts call them."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

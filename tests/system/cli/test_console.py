@@ -1,7 +1,5 @@
 """The access checks of the console's HTTP server, and how `strandline dev` starts it."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

@@ -1,7 +1,5 @@
 """The console learns from a real broker whether its user may see data that no ACL protects."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import yaml

@@ -1,7 +1,5 @@
 """`strandline dev` as a process, with fake brokers that only renew a Lease."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """`strandline.read` and `strandline export` against running brokers, and as a process."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Confluent's serializers write three versions of a schema, and DuckDB reads the same values from the exported file."""
 
-from __future__ import annotations
-
 import base64
 import json
 import struct

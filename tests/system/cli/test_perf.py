@@ -1,7 +1,5 @@
 """`strandline perf` and the brokers' headroom on one real broker. No test depends on how fast it is."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Strandline's own Kafka client, against a scripted broker that is older than ours."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import socketserver

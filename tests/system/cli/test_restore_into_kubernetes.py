@@ -1,7 +1,5 @@
 """`strandline tier restore` writes to a Kubernetes API server."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

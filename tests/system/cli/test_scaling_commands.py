@@ -1,7 +1,5 @@
 """The writes and output of `strandline scale`, `cordon`, `drain`, `uncordon` and `rebalance`, on a stopped cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

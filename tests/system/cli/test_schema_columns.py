@@ -1,7 +1,5 @@
 """Columns are decoded in the real worker process, under its limits."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """`consume` and `produce` with a schema registry, against Confluent's serializers and against hostile input."""
 
-from __future__ import annotations
-
 import base64
 import csv
 import io

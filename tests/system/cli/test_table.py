@@ -1,7 +1,5 @@
 """`strandline table run` and its writer against a running broker, with a SQLite catalog."""
 
-from __future__ import annotations
-
 import dataclasses
 import importlib.util
 import json

@@ -1,7 +1,5 @@
 """A Table with the real writer and a broker: in its pod, in a tenant's Deployment, and in `strandline dev`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

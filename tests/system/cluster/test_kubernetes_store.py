@@ -1,7 +1,5 @@
 """KubernetesStore satisfies the store contract over HTTP, and maps every server failure to the right exception."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Mutual TLS between the Kubernetes client and an API server."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import ssl

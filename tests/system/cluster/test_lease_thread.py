@@ -1,7 +1,5 @@
 """A thread renews the Lease while the event loop is busy."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import time

@@ -1,7 +1,5 @@
 """Several processes and threads use one SQLite store at the same time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The log cleaner in a child process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Deep validation of batches does not block the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from typing import Any

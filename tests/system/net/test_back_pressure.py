@@ -1,7 +1,5 @@
 """Memory stays bounded and no data is lost when clients do not read or send requests faster than they are served."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

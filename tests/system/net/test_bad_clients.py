@@ -1,7 +1,5 @@
 """Malformed or abusive traffic affects only its own connection."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import struct

@@ -1,7 +1,5 @@
 """Unauthenticated connections, clients and brokers have separate shares of memory and connection slots."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

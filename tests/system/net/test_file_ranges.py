@@ -1,7 +1,5 @@
 """Responses with file ranges: sendfile, resuming after a full socket, failing clients and truncated files."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

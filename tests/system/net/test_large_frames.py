@@ -1,7 +1,5 @@
 """Requests that need a dedicated buffer, and the limit on their total memory."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import struct

@@ -1,7 +1,5 @@
 """The real streams against the contract of `seams.network`."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """Request pipelining: response order, muting, coalescing, and frames that are split at any byte."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any, cast

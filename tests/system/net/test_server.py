@@ -1,7 +1,5 @@
 """Listeners, connection admission and server shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

@@ -1,7 +1,5 @@
 """TLS listeners with real sockets: traffic, reload, client certificates, and clients without TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

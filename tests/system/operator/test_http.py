@@ -1,7 +1,5 @@
 """The operator's probes and metrics over a socket, and the level at which Kopf's retries are logged."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

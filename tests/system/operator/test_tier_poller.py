@@ -1,7 +1,5 @@
 """The operator polls brokers over HTTP. A missing or invalid response from one broker does not affect the others."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

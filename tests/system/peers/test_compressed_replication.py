@@ -1,7 +1,5 @@
 """Compressed replication over real sockets, with TLS and SCRAM, which the simulated network lacks."""
 
-from __future__ import annotations
-
 import gc
 import math
 

@@ -1,7 +1,5 @@
 """Connections between brokers over real sockets, with the real server on the other side."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Runs pytest on sample tests, to show that no `async def` test passes without having run to its end."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

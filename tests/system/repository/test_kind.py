@@ -1,7 +1,5 @@
 """The checks of `make kind` and `make kind-down`, with shell scripts in place of docker, kind, kubectl and helm."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """`make run` and the compilation on a new clone, with stand-ins for Python, pip and `strandline`."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The nightly searches take new seeds from the date. The workflow's script and `make --dry-run` show the commands."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Documented commands, examples and workflows meet the demands of platforms on which no test runs."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A skipped end-to-end test fails its shard, unless the skip is declared. No test here reaches a cluster."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """S3 access: credential renewal, regions, certificates, and servers that support only some headers."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -1,7 +1,5 @@
 """The S3 store against moto's server: the object store contract and S3-specific behaviour."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import socket

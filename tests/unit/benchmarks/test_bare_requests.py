@@ -1,7 +1,5 @@
 """The benchmarks' hand-written codecs agree with Kafka's schemas."""
 
-from __future__ import annotations
-
 import pytest
 from tests.real.clients import requests
 

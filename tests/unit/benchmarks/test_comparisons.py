@@ -1,7 +1,5 @@
 """The arithmetic and the order of runs with which the benchmarks compare two versions."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

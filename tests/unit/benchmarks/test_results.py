@@ -1,7 +1,5 @@
 """The results file, and the pages that are generated from it."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from dataclasses import replace
 from xml.etree import ElementTree

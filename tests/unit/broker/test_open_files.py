@@ -1,7 +1,5 @@
 """How a broker divides a low limit of file descriptors."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import resource

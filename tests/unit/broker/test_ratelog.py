@@ -1,7 +1,5 @@
 """Unauthenticated clients cannot fill the disk with log lines."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

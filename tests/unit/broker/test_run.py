@@ -1,7 +1,5 @@
 """The checks and warnings of the broker process before the broker starts."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """How a failed background task is reported."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """The names of background tasks, which label a metric."""
 
-from __future__ import annotations
-
 from strandline_broker.replica.fetcher import LeaderFetcher
 from strandline_broker.tasks import name_of
 

@@ -1,7 +1,5 @@
 """What the commands make of the brokers' reports of their clients."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from types import SimpleNamespace

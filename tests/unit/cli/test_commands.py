@@ -1,7 +1,5 @@
 """The command table lists every command, and every entry can be called."""
 
-from __future__ import annotations
-
 import importlib
 from pathlib import Path
 

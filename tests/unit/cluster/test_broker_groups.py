@@ -1,7 +1,5 @@
 """In a large cluster each slice stays within a group of brokers, unless racks or nodes need more."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict
 

@@ -1,7 +1,5 @@
 """A demotion never costs a partition its second copy, its minimum ISR or its leader."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

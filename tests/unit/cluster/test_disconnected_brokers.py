@@ -1,7 +1,5 @@
 """The rules for a broker that runs although its Lease has expired. Broker 0 leads in all these tests."""
 
-from __future__ import annotations
-
 from itertools import combinations, product
 from uuid import UUID
 

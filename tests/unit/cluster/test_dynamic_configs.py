@@ -1,7 +1,5 @@
 """Configurations of brokers and groups that clients may change."""
 
-from __future__ import annotations
-
 import pytest
 
 from strandline_cluster.model import ALL_BROKERS, ClusterState

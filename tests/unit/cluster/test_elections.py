@@ -1,7 +1,5 @@
 """Leader election rules, each with cases where it applies and where it must not."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The ISR and ELR rules, and the effect of disabling each rule."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

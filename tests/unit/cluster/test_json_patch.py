@@ -1,7 +1,5 @@
 """JSON pointers and patches as RFC 6901 and RFC 6902 define them."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finding the API server and the credentials for it."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The encoding of requests to an API server and the decoding of its responses."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

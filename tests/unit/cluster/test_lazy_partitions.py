@@ -1,7 +1,5 @@
 """A broker's view reads the same whether a slice is lazy or parsed."""
 
-from __future__ import annotations
-
 import gc
 from uuid import UUID
 

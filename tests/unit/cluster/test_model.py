@@ -1,7 +1,5 @@
 """Cluster objects round-trip through JSON, and generated names are valid in Kubernetes."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import UUID
 

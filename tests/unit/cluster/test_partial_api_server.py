@@ -1,7 +1,5 @@
 """The store's clients cope with an API server that is slow or throttles them. The tests run on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

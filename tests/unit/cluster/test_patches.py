@@ -1,7 +1,5 @@
 """Every write has preconditions on the state from which it was decided."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A reassignment adds replicas, waits, moves leadership and drops replicas. It can be resumed, redirected and cancelled."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from strandline_cluster.partitions.placement import format_assignment, parse_assignment

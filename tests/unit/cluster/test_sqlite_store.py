@@ -1,7 +1,5 @@
 """SqliteStore satisfies the store contract and its own additional guarantees."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sqlite3

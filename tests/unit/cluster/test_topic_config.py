@@ -1,7 +1,5 @@
 """Topic configurations are accepted and rejected exactly as in Kafka 4.2 (recorded from its LogConfig)."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import fields
 from pathlib import Path

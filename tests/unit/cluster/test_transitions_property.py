@@ -4,8 +4,6 @@ Hypothesis drives a partition through random sequences of broker deaths, restart
 elections, reassignments and changes of `min.insync.replicas`, checking every single step.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The view follows the store, and keeps its last state while the store is unavailable."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import zlib

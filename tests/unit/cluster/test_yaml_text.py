@@ -1,7 +1,5 @@
 """YAML from editors, web pages and shells parses like the clean file, or fails with the line and the cause."""
 
-from __future__ import annotations
-
 import codecs
 import json
 from typing import Any

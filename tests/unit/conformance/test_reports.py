@@ -1,7 +1,5 @@
 """The evaluation of results in `make conformance`, and the page that it writes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The history checker detects every kind of violation, and accepts a valid history."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The record values of the crash tests identify their record and reveal corruption."""
 
-from __future__ import annotations
-
 from tests.checks.history import Key
 from tests.crash.kill_load import decode, encode
 

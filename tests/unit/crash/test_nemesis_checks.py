@@ -1,7 +1,5 @@
 """The checkers of the nemesis detect violations and accept valid histories."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

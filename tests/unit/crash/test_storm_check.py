@@ -1,7 +1,5 @@
 """Each rule of the rebalance storm's checker detects its violation. `make storm` runs the storm itself."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

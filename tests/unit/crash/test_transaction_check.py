@@ -1,7 +1,5 @@
 """Each rule of the transaction checker detects its violation."""
 
-from __future__ import annotations
-
 import pytest
 from tests.checks.history import Key, Read
 from tests.checks.transaction_check import (

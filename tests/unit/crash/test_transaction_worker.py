@@ -1,7 +1,5 @@
 """The copier of the crash test never continues after a batch that it has aborted."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

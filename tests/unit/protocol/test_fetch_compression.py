@@ -1,7 +1,5 @@
 """The codec for compressed responses between brokers."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The encoder for small Fetch responses writes the same bytes as the general one."""
 
-from __future__ import annotations
-
 import errno
 from types import SimpleNamespace
 

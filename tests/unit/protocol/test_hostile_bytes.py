@@ -1,7 +1,5 @@
 """For any input, a decoder returns a value or raises DecodeError, and its memory use is bounded by the input."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Callable
 

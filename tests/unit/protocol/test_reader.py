@@ -1,7 +1,5 @@
 """A reader returns the same fields wherever its window ends, and never copies large records."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

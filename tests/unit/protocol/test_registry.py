@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 from kio.index import load_request_schema, load_response_schema
 

@@ -1,7 +1,5 @@
 """The record scanner: both forms against each other, and against the plain decoder."""
 
-from __future__ import annotations
-
 import random
 import runpy
 import shutil

@@ -1,7 +1,5 @@
 """The ShareFetch and ShareAcknowledge codecs agree with kio."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

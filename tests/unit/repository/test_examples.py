@@ -3,8 +3,6 @@
 What no test here shows: that the S3 server's image can be pulled and runs.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -3,8 +3,6 @@
 The script runs on Lua 5.1, the version that Argo CD implements, with statuses that the operator writes.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The container image's environment and its lock file."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The end-to-end tests take their commands and samples from the docs. This notices a broken block without a cluster."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -1,7 +1,5 @@
 """No limit of the network layer is missing from the manual. The page of fixed limits takes its values from the code."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from dataclasses import fields

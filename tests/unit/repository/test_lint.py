@@ -1,7 +1,5 @@
 """Each rule of `python -m tests.lint` reports a violation and accepts the nearest valid case."""
 
-from __future__ import annotations
-
 import pytest
 from docs.generate import generated_pages
 from tests.lint import citation_rules, kubectl_rules, manual_size, page_rules, source_rules, tier_rules

@@ -1,7 +1,5 @@
 """The kustomize component agrees with the CRDs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import yaml

@@ -1,7 +1,5 @@
 """The page of reasons explains every reason, under an anchor that alerts and messages can link to."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from pathlib import Path
 

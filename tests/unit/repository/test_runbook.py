@@ -1,7 +1,5 @@
 """Alerts link to sections of docs/operations.md, including the alerts of charts that are already installed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import yaml

@@ -1,7 +1,5 @@
 """The inputs of a search depend only on its depth and its seed."""
 
-from __future__ import annotations
-
 import runpy
 import sys
 import types

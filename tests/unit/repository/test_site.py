@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import re
 
 from docs.build_site import DOCS, indent_lists, link_to_repository, navigation

@@ -1,7 +1,5 @@
 """The simulated bucket's in-flight requests, late writes and traps. Each check of the ledger can fail."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

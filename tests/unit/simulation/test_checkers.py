@@ -1,7 +1,5 @@
 """The simulator's checkers detect a constructed example of each violation."""
 
-from __future__ import annotations
-
 import pytest
 from tests.checks.history import Key
 from tests.simulation.checkers import check_history, check_offsets

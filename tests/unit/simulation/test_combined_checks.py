@@ -1,7 +1,5 @@
 """Each check of the combined mode accepts a correct history and rejects a wrong one."""
 
-from __future__ import annotations
-
 import pytest
 from tests.checks.committed_reads import Seen, read_committed
 from tests.simulation.combined import checks

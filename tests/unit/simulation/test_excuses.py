@@ -1,7 +1,5 @@
 """A fault excuses an error only in the place that it has hit."""
 
-from __future__ import annotations
-
 import errno
 import logging
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The simulator's handler for the errors that the product logs."""
 
-from __future__ import annotations
-
 import logging
 import weakref
 

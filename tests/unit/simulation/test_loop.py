@@ -1,7 +1,5 @@
 """The virtual loop: skipping time, killing processes, and detecting runs that cannot finish."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

@@ -1,6 +1,7 @@
 """Only the full search runs every mutant, so this test notices sooner that one no longer fits the product."""
 
 import inspect
+from annotationlib import Format
 
 import pytest
 from tests.simulation.mirroring.mutants import MIRROR_MUTANTS
@@ -17,11 +18,11 @@ def test_a_replacement_accepts_the_required_arguments_of_its_original(name):
             continue
         required = [
             parameter
-            for parameter in inspect.signature(original).parameters.values()
+            for parameter in inspect.signature(original, annotation_format=Format.STRING).parameters.values()
             if parameter.default is parameter.empty
         ]
         positional = [None for parameter in required if parameter.kind <= parameter.POSITIONAL_OR_KEYWORD]
         keywords = {
             parameter.name: None for parameter in required if parameter.kind is parameter.KEYWORD_ONLY
         }
-        inspect.signature(replacement).bind_partial(*positional, **keywords)
+        inspect.signature(replacement, annotation_format=Format.STRING).bind_partial(*positional, **keywords)

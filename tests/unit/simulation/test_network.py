@@ -1,7 +1,5 @@
 """The simulated network orders, delays and drops data as configured."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The schedules that seeds draw. No cluster runs here."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 

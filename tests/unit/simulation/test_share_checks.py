@@ -1,7 +1,5 @@
 """Each check of share groups accepts a correct history and rejects a wrong one."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

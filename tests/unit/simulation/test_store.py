@@ -1,7 +1,5 @@
 """The simulator's store satisfies the store contract, and fails only when a fault is injected."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Aggregation of simulator results, including those recorded in files."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

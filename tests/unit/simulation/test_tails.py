@@ -1,7 +1,5 @@
 """How schedules draw tails, and what the summary prints about them."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 

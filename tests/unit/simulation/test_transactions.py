@@ -1,7 +1,5 @@
 """The simulator's transactional clients read and write correctly, and its checks detect violations."""
 
-from __future__ import annotations
-
 import pytest
 from tests.checks.history import Key, Read
 from tests.simulation import messages

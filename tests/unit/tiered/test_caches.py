@@ -1,7 +1,5 @@
 """The two chunk caches: size limits, eviction order, corruption and full disks."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable

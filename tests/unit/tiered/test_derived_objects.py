@@ -1,7 +1,5 @@
 """The objects that a restore derives at the cut of a restore point."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

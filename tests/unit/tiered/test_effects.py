@@ -1,7 +1,5 @@
 """Executes each effect of the tiering protocol on a bucket, and checks its result on success and on failure."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

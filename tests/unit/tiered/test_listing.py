@@ -1,7 +1,5 @@
 """Grouping a bucket listing by partition and topic."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from tests.harness.tiered.bucket_support import NEW, ORDERS

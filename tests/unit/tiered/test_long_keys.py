@@ -1,7 +1,5 @@
 """Keys of topics with very long names, on servers with and without a limit on path components."""
 
-from __future__ import annotations
-
 import asyncio
 from uuid import UUID
 

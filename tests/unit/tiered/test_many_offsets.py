@@ -1,7 +1,5 @@
 """Readers decode the offsets of all groups only where they need them, and hold them compactly."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.tiered.bucket_support import OLD, ORDERS
 from tests.harness.tiered.built_tails import BuiltSource

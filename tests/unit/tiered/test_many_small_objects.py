@@ -1,7 +1,5 @@
 """Small objects are restored and verified many at a time, and do not swamp the caches."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

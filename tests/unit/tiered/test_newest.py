@@ -1,7 +1,5 @@
 """The newest topic manifest or offset snapshot applies, older ones are deleted, and a corrupt one is never skipped."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Probing a bucket's capabilities and estimating its cost."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path

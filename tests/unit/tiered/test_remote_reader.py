@@ -3,8 +3,6 @@
 All tests run on virtual time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterable

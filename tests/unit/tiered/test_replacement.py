@@ -1,7 +1,5 @@
 """The protocol for compacted logs. The model checker covers the orders of its steps, and these tests its other cases."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

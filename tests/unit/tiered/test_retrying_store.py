@@ -1,7 +1,5 @@
 """Which object store requests are retried and for how long, and how unknown outcomes are resolved."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Which URL and region an S3 request gets. Requests are intercepted before they are sent."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -1,7 +1,5 @@
 """The mapping of S3 errors to store errors, and the parsing of bucket URLs."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How a tool that is not the leader classifies objects that no manifest references."""
 
-from __future__ import annotations
-
 import asyncio
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """The byte format of segment objects, and the detection of every corrupt byte."""
 
-from __future__ import annotations
-
 import struct
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Verification finds damaged tails, and does not mistake the work of a running cluster for damage."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.tiered.bucket_support import OLD, ORDERS, log_of, put_partition, put_topic
 from tests.harness.tiered.stored_tails import EPOCH, name_of, piece, put_point, put_tail, time_of

@@ -1,7 +1,5 @@
 """Sweeping deleted topics from a bucket. A sweep can be interrupted anywhere and resumed by any broker."""
 
-from __future__ import annotations
-
 import asyncio
 from uuid import UUID
 

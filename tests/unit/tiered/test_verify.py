@@ -1,7 +1,5 @@
 """Verification reports every kind of corruption, and does not mistake a leader's concurrent changes for it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Workers share a queue. The first failure stops all of them and is not mistaken for a cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

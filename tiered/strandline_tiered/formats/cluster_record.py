@@ -17,8 +17,6 @@ This module only encodes and decodes records. See docs/formats.md for the fields
 docs/design/backup.md#restoring-from-the-manifest for their use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

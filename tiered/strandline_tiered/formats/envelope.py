@@ -25,8 +25,6 @@ missing, unknown and mistyped fields:
     fields.end()  # Raises FormatError if the object has a field that was not read.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 from typing import Any

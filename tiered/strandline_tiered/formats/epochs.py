@@ -13,8 +13,6 @@ Histories are immutable, and the functions return new ones.
 Source: KIP-101, KIP-279; Kafka `LeaderEpochFileCache`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 from typing import NamedTuple

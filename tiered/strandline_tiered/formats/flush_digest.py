@@ -10,8 +10,6 @@ sum does not depend on the order or the grouping of its terms. Each broker can t
 and the total is the same whichever broker leads which partition.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from uuid import UUID

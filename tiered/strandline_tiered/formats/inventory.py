@@ -16,8 +16,6 @@ inventories of all brokers.
 See docs/design/backup.md#inventories, and docs/formats.md for the stored fields.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -29,8 +29,6 @@ Offsets have 20 digits, and epochs and sequences have 10. A listing is therefore
 sequence), and the claim of an epoch sorts after that epoch's manifests.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 from uuid import UUID

@@ -5,8 +5,6 @@ partition at its previous end. That *splits* a transaction which has since commi
 is *whole* if no transaction can be split.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 from uuid import UUID

@@ -3,8 +3,6 @@
 The next tail starts at these ends, and a restore to a tail stops there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from uuid import UUID

@@ -30,8 +30,6 @@ Timestamps are Unix milliseconds, or -1 if no record has one.
 Source: Kafka `RemoteLogManager.RLMExpirationTask`, KIP-405.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

@@ -24,8 +24,6 @@ An *origin* is the key prefix of another partition that owns an object, as in a 
 once, in a list. A part stores the number n for the n-th origin of that list, or 0 if its own partition owns the object.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from dataclasses import replace

@@ -12,8 +12,6 @@ The partitions of `__share_group_state` use the same format for share groups. Th
 offset, a topic id takes the place of the topic's name, and `share_ranges` defines the metadata.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

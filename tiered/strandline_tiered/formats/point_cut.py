@@ -1,7 +1,5 @@
 """Where a restore point ends in one partition (docs/design/backup.md#restore-points). Pure."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from strandline_tiered.formats.envelope import FormatError

@@ -12,8 +12,6 @@ by a *derived* segment in two cases:
 cut always give the same name and bytes, so an interrupted restore can repeat the work.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from dataclasses import replace

@@ -5,8 +5,6 @@ point then has the remaining record batches as *pieces*, in objects with the for
 object has pieces of one partition, and later points name it again for as long as they need it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import Any, NamedTuple

@@ -11,8 +11,6 @@ Parts without a point object are normally left over from an abandoned attempt. H
 previous point. If a part does so and the bucket has no point object at all, a point has been lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

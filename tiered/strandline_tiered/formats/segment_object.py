@@ -10,8 +10,6 @@ with the manifest entry fetches the tail, [log_bytes, object_bytes), in one requ
 object's size first fetches the fixed-length footer.
 """
 
-from __future__ import annotations
-
 import copy
 import errno
 import struct

@@ -16,8 +16,6 @@ records, which wait for a requeue and may be below the start offset:
     3-9:0:0 3-4:0:0    two of these offsets are exhausted: a second range with the same start has that many offsets
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

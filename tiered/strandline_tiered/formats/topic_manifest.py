@@ -14,8 +14,6 @@ The final tombstone stays in the bucket. A delayed write that arrives after the 
 look alive again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from uuid import UUID

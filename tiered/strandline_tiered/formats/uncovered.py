@@ -4,8 +4,6 @@ The values are stored, and readers of other versions compare them, so they must 
 reason too, such as the cause of a failed upload.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

@@ -8,8 +8,6 @@ effects that need the local log itself.
 This module adds no retries to those of the store, because the protocol decides whether a request is still needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from uuid import UUID
 

@@ -39,8 +39,6 @@ all its records (docs/design/tiering.md#compacted-topics). An append and a rewri
 that a long rewrite does not delay new records. See docs/design/tiering.md#claim-then-read-write-then-look.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum

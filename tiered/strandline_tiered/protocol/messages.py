@@ -23,8 +23,6 @@ at once. The remaining events, such as `LogChanged` and `ScrubDue`, respond to n
 `machine` defines the terms claim, draft, confirm and scrub, and `formats.manifest` the terms entry, page and part.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

@@ -18,8 +18,6 @@ Sweeps repeat, because a delayed write from a former broker may reach the bucket
 See docs/design/tiering.md#objects.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 from typing import NamedTuple

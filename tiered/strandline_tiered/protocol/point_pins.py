@@ -12,8 +12,6 @@ cannot need that object, so each object passes through these states:
 The brokers and the model checker share these transitions. See docs/design/backup.md#restore-points.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

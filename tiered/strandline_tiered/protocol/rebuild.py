@@ -11,8 +11,6 @@ offset. Two kinds of object complicate this:
 The objects of a compacted log cannot be combined freely (see `replacement`), so the callers exclude such logs.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable, Collection, Sequence

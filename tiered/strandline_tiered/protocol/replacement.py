@@ -18,8 +18,6 @@ when the log was read. A conflict is thus detected afterwards, and the cleaner n
 This module does no I/O. `machine` starts the replacements and applies them. See docs/design/tiering.md#compacted-topics.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 

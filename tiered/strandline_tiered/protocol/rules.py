@@ -9,8 +9,6 @@ docs/design/tiering.md#claim-then-read-write-then-look, docs/design/tiering.md#c
 docs/design/tiering.md#a-newer-bucket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 

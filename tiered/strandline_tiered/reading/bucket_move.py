@@ -5,8 +5,6 @@ the copy is incomplete, the cluster would lose the records that exist only in th
 calls `move_problem`, which compares the listings of the two locations. This module only reads.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Iterable

@@ -11,8 +11,6 @@ used, and would evict a chunk that a slower reader still needs. Retired entries 
 small part of the cache, for readers that follow each other closely.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import NamedTuple

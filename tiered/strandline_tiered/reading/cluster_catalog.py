@@ -18,8 +18,6 @@ A cluster is *complete* once its brokers have run. The evidence is a record from
 object that a broker writes as the leader of a partition. See docs/design/backup.md#restoring-from-the-manifest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from uuid import UUID

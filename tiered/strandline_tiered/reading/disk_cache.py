@@ -7,8 +7,6 @@ disk shrinks the cache but never fails a read. Files are not synced, because a l
     magic 8 bytes | CRC-32C u32 of all that follows | length of the name u16 | name | start u64 | data
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -9,8 +9,6 @@ not delete them itself, because it cannot distinguish a leftover from an upload 
 manifest (docs/design/tiering.md#claim-then-read-write-then-look).
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncGenerator, Callable, Iterable
 from dataclasses import dataclass, field, replace

@@ -12,8 +12,6 @@ purged its topic. A listing is not atomic and may miss both an object and its re
 missing only if two listings lack it. See docs/design/backup.md#inventories.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 from uuid import UUID

@@ -13,8 +13,6 @@ A healthy sequence of restores never looks like such a run:
 See docs/design/backup.md#restoring-from-the-manifest.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final, NamedTuple
 

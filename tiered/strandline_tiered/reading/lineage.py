@@ -22,8 +22,6 @@ The candidates are the clusters with the same identity or without a record. Exac
 See docs/design/backup.md#restoring-from-the-manifest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from uuid import UUID

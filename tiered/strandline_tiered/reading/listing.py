@@ -11,8 +11,6 @@ a time, and yields it as soon as a key of something else arrives:
     payments-<id>/0/...             the `TopicListing` of orders
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple

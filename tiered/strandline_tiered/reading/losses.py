@@ -6,8 +6,6 @@ Readers get an error, and an administrator can either restore the objects or del
 docs/design/tiering.md#damage-and-repair.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

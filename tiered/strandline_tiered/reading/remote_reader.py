@@ -30,8 +30,6 @@ retry. No limit makes an object unreadable, however. Reads that exceed what the 
 a time. A huge tail is counted as only a quarter of the memory, so at most four such tails are held.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -13,8 +13,6 @@ whole budget, and each of a hundred scans has very little. An abandoned scan nee
 to nothing.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Callable

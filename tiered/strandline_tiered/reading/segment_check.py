@@ -10,8 +10,6 @@ reads every byte and verifies all sections and block checksums. It holds `READ_B
 This package does not parse record batches, so a caller that wants them verified supplies a `LogCheck`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Protocol

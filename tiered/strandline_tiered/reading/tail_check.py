@@ -9,8 +9,6 @@ reported only if the point is still the newest afterwards. Abandoned `.batches` 
 normal, and are ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import NamedTuple

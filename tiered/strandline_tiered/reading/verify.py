@@ -12,8 +12,6 @@ The default check compares each segment's size and footer with its entry. A *dee
 `segment_check` for both). At most `at_once` partitions and `at_once` objects are checked at a time.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable, Collection
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ original ones. Volumes and data directories therefore record the location. Anoth
 content shows that the bucket was moved there, or that it is another name for the same bucket.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from pathlib import Path

@@ -10,8 +10,6 @@ In each example, the bucket is "events" and all keys begin with "production/". A
 name is unique only within a storage account. The URL includes the account so that it identifies the container by itself.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import StrEnum

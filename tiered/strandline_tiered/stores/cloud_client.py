@@ -11,8 +11,6 @@ server's error code and its explanation only in their text, which can also hold 
 these three and drops the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

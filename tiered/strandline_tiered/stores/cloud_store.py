@@ -13,8 +13,6 @@ exists because obstore differs from the contract of `ObjectStore` in these ways:
 Source: Azure Storage REST API reference, Copy Blob, List Blobs, Put Block List.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

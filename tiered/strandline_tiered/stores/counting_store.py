@@ -6,8 +6,6 @@
 classes, taxes and other users of the bucket.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import dataclass, field, fields, replace
@@ -74,7 +72,7 @@ class RequestCounts:
 
     def since(self, earlier: RequestCounts) -> RequestCounts:
         """Return the increase since the snapshot `earlier`."""
-        counted = [member.name for member in fields(self) if member.type == "int"]
+        counted = [member.name for member in fields(self) if member.type is int]
         return RequestCounts(**{name: getattr(self, name) - getattr(earlier, name) for name in counted})
 
 

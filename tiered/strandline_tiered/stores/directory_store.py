@@ -10,8 +10,6 @@ An object must appear completely or not at all, even across a power failure. A p
 3. Sync the directories that lead to the file, so that the name is durable too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

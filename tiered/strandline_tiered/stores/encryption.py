@@ -11,8 +11,6 @@ A copy does not inherit the encryption of its source, so it carries them too.
 Under KMS, an ETag is not the MD5 of the content. The S3 store treats ETags as opaque, and verifies uploads with CRC-32C.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Final

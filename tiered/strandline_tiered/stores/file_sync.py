@@ -3,8 +3,6 @@
 The other fallbacks are in the broker's `seams.system`, which this package cannot import.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

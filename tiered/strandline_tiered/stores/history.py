@@ -14,8 +14,6 @@ object, a reader would silently use an older one. The views therefore list it, a
 docs/design/backup.md#restoring-an-earlier-time.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Sequence

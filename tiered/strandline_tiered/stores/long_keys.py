@@ -11,8 +11,6 @@ A server either accepts or rejects all long components, so a bucket contains onl
 Keys without a long component cost no additional request.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

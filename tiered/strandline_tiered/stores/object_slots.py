@@ -4,8 +4,6 @@ The time for a small object is the latency of its requests, so many must be in p
 bandwidth or several connections, so large objects have a second, lower limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

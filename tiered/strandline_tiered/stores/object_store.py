@@ -17,8 +17,6 @@ is repeated or takes effect late therefore cannot overwrite an object with diffe
 A segment can be larger than a broker's memory, so `put` accepts a `Source`, which the store reads in pieces.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from bisect import bisect_right

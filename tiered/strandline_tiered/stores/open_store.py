@@ -8,8 +8,6 @@ Callers get the same interface for every provider. A request passes through thes
 4. `S3Store`, `CloudStore` or `DirectoryStore` performs the request.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from strandline_tiered.stores.bucket_url import URL_FORMS, BucketUrl, is_bucket_url

@@ -9,8 +9,6 @@ capability is missing, the result names it and marks the bucket as unusable.
 The probe writes random keys under `.probe/` and deletes them afterwards.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, replace
 

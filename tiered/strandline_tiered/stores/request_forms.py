@@ -9,8 +9,6 @@ weeks after the installation. A form can fail in two ways:
 Server-side copies are not tried. Only a restore uses them, and it downloads the objects if the server cannot copy.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Awaitable, Callable

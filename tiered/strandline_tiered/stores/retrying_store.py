@@ -8,8 +8,6 @@ A retried put sends the same content to the same key, so a duplicate or late wri
 with `ObjectExists`. The store then reads the object back, and reports success if it equals the content of the put.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence

@@ -14,8 +14,6 @@ client is closed after its last request. aiobotocore is imported lazily, because
 Messages contain the operation, the key and the server's message, but never a header, credential or signature.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import configparser

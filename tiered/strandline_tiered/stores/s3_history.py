@@ -12,8 +12,6 @@ a separate request. No other object of ours has a name that extends the name of 
 Source: S3 API reference, ListObjectVersions, GetBucketVersioning, GetBucketLifecycleConfiguration.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple

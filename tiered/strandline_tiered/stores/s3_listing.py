@@ -5,8 +5,6 @@ sizes. `extract_objects` therefore takes the objects out of the response before 
 the other fields, the URL encoding of the keys, and every response that is not an ordinary page.
 """
 
-from __future__ import annotations
-
 from typing import Any
 from xml.etree import ElementTree
 

@@ -16,8 +16,6 @@ request stays within the read timeout and S3's limit of 5 GiB.
 Source: S3 API reference, CopyObject, UploadPartCopy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -4,8 +4,6 @@ This module avoids TaskGroup, which wraps a failure in an ExceptionGroup. Caller
 type of the error whether to retry.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any

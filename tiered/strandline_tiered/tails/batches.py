@@ -9,8 +9,6 @@ In version 2, a snapshot may have only the groups that have changed since the re
 snapshot is not repeated. The pieces of a point use the same format, without snapshots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from types import MappingProxyType

@@ -10,8 +10,6 @@ starts at or before the point's ends. The writer, the restore and `tier verify` 
 time to which a restore returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from itertools import groupby
 from typing import NamedTuple

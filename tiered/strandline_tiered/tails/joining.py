@@ -14,8 +14,6 @@ A restore point's own pieces continue the manifest first. Like the manifest, the
 used from their end on. Records below the log start are invisible, so nothing needs to join them.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Iterator, Sequence

@@ -10,8 +10,6 @@ The body has two JSON documents, so that a reader can follow a long chain withou
 Version 2 compresses the second document, and adds lagging partitions and changes of offsets.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

@@ -5,8 +5,6 @@ connect the two, because it fails in a thread that already runs an event loop. `
 separate thread with its own loop, and the caller blocks until that thread delivers a result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue

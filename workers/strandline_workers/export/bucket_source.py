@@ -8,8 +8,6 @@ Brokers may be running meanwhile, and may delete an object after the reader has 
 reader then loads the newest manifest and continues at the same offset.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

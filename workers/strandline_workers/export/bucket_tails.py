@@ -4,8 +4,6 @@ The tails become segment objects in a view of the bucket, as for a restore. Unli
 other topic, so a reader whose credentials cover only its topic's prefix still works. That reader gets no tails.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 

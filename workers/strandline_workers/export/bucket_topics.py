@@ -4,8 +4,6 @@ A name alone can be ambiguous. A bucket holds several topics of one name (*names
 again. By default, this module chooses the topic that is not deleted. A user selects another with its *label*, `NAME-ID`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Sequence
 from typing import Final, NamedTuple

@@ -7,8 +7,6 @@ The temporary file is named `.strandline-export-*.tmp`, and only `kill -9` or a 
 Each batch of rows becomes one row group.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

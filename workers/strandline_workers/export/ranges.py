@@ -7,8 +7,6 @@ same offsets while producers keep writing. A range never extends past the last s
 One rule differs from `consume`. If the start offset was deleted, `consume` warns and skips ahead, but a read fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from contextlib import aclosing
 from typing import Final, NamedTuple

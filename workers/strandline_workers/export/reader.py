@@ -10,8 +10,6 @@ retention does not delete the oldest records of one while the reader finishes an
 a chunk ends at 16 MiB after decompression.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
 from contextlib import aclosing, closing, contextmanager
 from functools import partial

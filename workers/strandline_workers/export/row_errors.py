@@ -10,8 +10,6 @@ An error may quote the record, and people who may read a log or a status may not
 *cause* is only the part of an error that is known to have no value of a record. It may have the names of columns.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from typing import Final, NamedTuple

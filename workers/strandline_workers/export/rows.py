@@ -8,8 +8,6 @@ For speed, no Python object is created for a record. `Scanner` notes the positio
 `RecordIndex`, and Arrow then copies a whole column at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import aclosing
 from typing import Final, NamedTuple

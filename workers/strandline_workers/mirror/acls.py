@@ -17,8 +17,6 @@ without any rule. The copier creates a topic only after a pass that began when t
 for promotions after the source's rules, so that it never copies a fence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ Some fields serve special cases. The *final* checkpoint records the state at the
 (`strandline topics copy`) copies a topic once, up to a fixed offset, instead of following it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """The clients of the two clusters between which a mirror or a topic copy works."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -14,8 +14,6 @@ The comparison reads no whole log, so it does not see which records each cluster
 the skipped settings, and the ACLs of Users and of the copier's user.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -9,8 +9,6 @@ All durable state is stored in the target, so a copier can be restarted anywhere
 copier never changes the source.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

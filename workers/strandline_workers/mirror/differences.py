@@ -8,8 +8,6 @@ copier would be about to copy. For example, if the source ends at offset 120 and
 reports that the target lacks offsets 100 to 119.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 

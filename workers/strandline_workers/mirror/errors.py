@@ -5,8 +5,6 @@ mirror's status shows a `Problem` instead, whose reason tells the user what to d
 an unavailable cluster, or examine a rejected request. `problem_of` makes that translation.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

@@ -9,8 +9,6 @@ source keeps a tombstone only for `delete.retention.ms`. If the copy falls furth
 the tombstone that deletes it, so the copier stalls instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 

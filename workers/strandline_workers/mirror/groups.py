@@ -9,8 +9,6 @@ beyond the copied records. For example, if a group is at offset 120 in the sourc
 offset 100 now, and 120 in a later pass. Promoted topics are left alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterable, Mapping, Sequence

@@ -9,8 +9,6 @@ A mirror's copier calls each of these functions at its own interval, separately 
 - `save_checkpoints` stores each partition's progress in the target, for the next copier.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -7,8 +7,6 @@ A target topic names its source in the setting `mirror.source`, as a cluster id 
 value that the target topic has, and `origin` is the value that describes the source's current topic of that name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

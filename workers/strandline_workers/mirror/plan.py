@@ -4,8 +4,6 @@ The plan uses the mirror's own `Copier` to discover topics, groups and ACLs, and
 would need. A failed request usually becomes one of the plan's problems, so that a single run reports as much as possible.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@
 spec. It also publishes the copier's status in the resource, where `strandline mirror status` reads it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import logging

@@ -8,8 +8,6 @@ Brief failures are retried without being reported. A failure is *lasting* once i
 at the time `now`, so `now=math.inf` shows every failure.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

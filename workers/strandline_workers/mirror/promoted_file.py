@@ -7,8 +7,6 @@ Each line has the target's cluster id and a topic's name, so a rehearsal with an
 appended, because `mirror run` and `mirror promote` may write at the same time.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Set as AbstractSet
 from pathlib import Path

@@ -20,8 +20,6 @@ no offsets, because a group may have moved to the target. In a forced promotion 
 copier reads the target's ends again before and after it stores them. Only `mirror.promoted` fences other copiers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -18,8 +18,6 @@ its appends to that broker itself, and sends them one at a time in their order u
 checkpoints and a promotion's queries continue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

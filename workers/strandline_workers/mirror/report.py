@@ -5,8 +5,6 @@ has written into its Mirror resource. The sections after the table list the prob
 for, what completed promotions have given up, and how the clusters differ. Empty sections are left out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 

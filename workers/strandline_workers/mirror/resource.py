@@ -4,8 +4,6 @@ The commands do not connect to the copier. They request a promotion in `spec.pro
 copier writes to `status.copier`. The report of a large mirror lists only some topics, and counts the `omittedTopics`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, Final

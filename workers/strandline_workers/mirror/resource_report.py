@@ -11,8 +11,6 @@ Kubernetes object. `build_report` therefore makes a report with three parts:
 `LagClock` supplies the lag in seconds, which decides whether the mirror is ready. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final, NamedTuple

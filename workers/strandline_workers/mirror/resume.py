@@ -11,8 +11,6 @@ checkpoint. If the source has no topic ids, only this verification detects a rec
 after 5 s without a fetch.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

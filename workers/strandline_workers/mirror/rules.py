@@ -23,8 +23,6 @@ These terms are used throughout:
 A parameter `name` that is used only in messages is the name of the partition, such as "orders-0".
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple

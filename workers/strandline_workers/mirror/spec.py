@@ -10,8 +10,6 @@ The manifest comes from a file or from the Kubernetes resource. Its spec selects
 `strandline topics copy` uses the same copier. It has no manifest, and builds a `MirrorSpec` with a `TopicCopy` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple

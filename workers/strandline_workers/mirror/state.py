@@ -13,8 +13,6 @@ A field that ends with `_at` is a time on the monotonic clock, in seconds. A fie
 wall clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

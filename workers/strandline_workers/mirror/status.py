@@ -7,8 +7,6 @@ A number or a time that is None is unknown, as when the source is unreachable. T
 a reader cannot mistake it for zero.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, NamedTuple

@@ -19,8 +19,6 @@ of a compacted topic. See docs/design/tools.md#the-copier.
 The command never resumes a topic whose checkpoints have no cut, because that topic belongs to a Mirror.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Mapping

@@ -14,8 +14,6 @@ only refresh the leaders of known topics. Every `_DISCOVERY_S`, a *complete* sur
 all settings again.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from functools import partial

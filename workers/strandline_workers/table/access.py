@@ -1,7 +1,5 @@
 """How a writer reaches the cluster, the catalog and the schema registry. This module does not need the extra `iceberg`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path

@@ -8,8 +8,6 @@ The writer may have to commit when only a part of the backlog is written, for ex
 The backlog then tells it the *position* of each partition, that is, how far the written rows reach.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

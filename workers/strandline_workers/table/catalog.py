@@ -10,8 +10,6 @@ and, for local use, SQLite. It uses the library pyiceberg, to which this module 
   `Failures` removes such secrets from the text.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re

@@ -9,8 +9,6 @@ notice two kinds of damage: a log whose records were replaced (see `history`), a
 before they were read (see `losses`). The JSON form is described in docs/formats.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple

@@ -10,8 +10,6 @@ A column may lack its notes, because an engine can replace a comment. The next r
 except that a JSON Schema cannot show whether the earlier strings have quotes.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 from enum import StrEnum

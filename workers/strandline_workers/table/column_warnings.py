@@ -1,7 +1,5 @@
 """Finds the columns that a user should know about for as long as a table has them. This module does no I/O."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from pyiceberg.schema import Schema, index_by_id

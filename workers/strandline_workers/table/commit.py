@@ -22,8 +22,6 @@ catalog has rejected it and a later load shows an unchanged checkpoint. The writ
 engine may remove them as orphans.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from enum import Enum

@@ -11,8 +11,6 @@ A value that cannot be decoded becomes a row with an error and the raw bytes. If
 table's, `spec.values.onIncompatible` decides whether the writer stops, or stores such a row with the other fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -7,8 +7,6 @@ A file grows in memory and is uploaded only when it is complete. A killed writer
 file that no snapshot refers to, and slow storage cannot make uploads pile up.
 """
 
-from __future__ import annotations
-
 import collections
 import io
 import uuid

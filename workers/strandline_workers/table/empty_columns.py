@@ -4,8 +4,6 @@ If a column's name is mistyped, each record has an unknown field. A status must 
 names may be private. The manifest's names are not private, so the status names the column that stays empty.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """The exceptions that stop a writer's progress."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from strandline_cluster.model.table import TableProblem, TableReason

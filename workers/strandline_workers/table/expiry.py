@@ -16,8 +16,6 @@ repairs a gap that it finds, by expiring all snapshots before it.
 No data file is deleted here. The files that an engine has replaced stay until a job removes them as orphans.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from typing import Final

@@ -19,8 +19,6 @@ raise ProblemError, and a log that contradicts its position raises DivergedError
 The follower has nothing to do with a follower replica in Kafka's replication.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

@@ -11,8 +11,6 @@ Every error and every new leader epoch repeats the comparison. The writer reads 
 restore cannot slip in between the comparison and the records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from strandline_client.kafka.cluster import Cluster

@@ -8,8 +8,6 @@ any time, so every load repeats these checks:
 - The table's checkpoint, which records the offsets that were copied, belongs to this Table and this topic.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

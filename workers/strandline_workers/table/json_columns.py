@@ -5,8 +5,6 @@ of JSON text, although Iceberg has one type for both. So the way that a column b
 If the column has no note about its content, each schema's explicit type decides for that schema's records.
 """
 
-from __future__ import annotations
-
 import dataclasses
 
 from pyiceberg import types

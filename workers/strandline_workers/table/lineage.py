@@ -12,8 +12,6 @@ copy survives a different kind of maintenance:
 of them has a checkpoint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pyiceberg.table.metadata import TableMetadata

@@ -11,8 +11,6 @@ The last two appear as *holes*, which are offsets without a record within an exc
 for a partition). Most holes are no loss, because compaction also removes values that later records have replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ pyiceberg has a function for this, but it converts each bound to a Python object
 year 9999.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple

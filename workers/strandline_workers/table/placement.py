@@ -12,8 +12,6 @@ unnoticed. It returns the values with the table's names and layout, and `schema.
 | The column cannot take the field's type. | IncompatibleError, or with KeepRaw the field is left out |
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 from collections.abc import Collection, Iterator

@@ -11,8 +11,6 @@ This module can be imported without the optional dependencies of the extra `iceb
 can report that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

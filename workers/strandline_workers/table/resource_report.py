@@ -8,8 +8,6 @@ severity gives the report's phase: "Stalled" if a user must act, "Waiting" if th
 "Writing" if there are only notes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ A user keeps snapshots with a tag, a branch, the property `gc.enabled=false`, or
 age and a number of snapshots. It is set on a branch, or in the table's properties for all branches.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import Final

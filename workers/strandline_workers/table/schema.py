@@ -14,8 +14,6 @@ To *unite* two types is to find one that holds the values of both. For example:
 Iceberg identifies a field by a numeric id that is never reused, so each added field takes the next id from `new_ids`.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Iterator

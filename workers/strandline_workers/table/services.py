@@ -9,8 +9,6 @@ A checkpoint takes about 75 bytes per partition, in each snapshot and in a table
 expiry keeps the metadata below Glue's limit of 20 MB.
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections.abc import Mapping

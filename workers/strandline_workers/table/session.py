@@ -15,8 +15,6 @@ the checkpoint.
 The *first end* is the end of the topic as the session first saw it. Reaching it means that the session has caught up.
 """
 
-from __future__ import annotations
-
 import collections
 import logging
 import random

@@ -15,8 +15,6 @@ A manifest with more files is never merged again. A file's entry is thus rewritt
 grows by one manifest for every 4,096 files.
 """
 
-from __future__ import annotations
-
 import secrets
 import uuid
 from collections.abc import Mapping, Sequence

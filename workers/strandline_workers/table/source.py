@@ -5,8 +5,6 @@ owns a private event loop and runs it only for the duration of each call. Decodi
 so they never delay a request that is in flight.
 """
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ pyiceberg reaches the storage through pyarrow or through fsspec. It uses fsspec 
 it, as Nessie and Lakekeeper do. Only the clients of fsspec need the care of this module.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import weakref

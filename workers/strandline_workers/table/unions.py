@@ -10,8 +10,6 @@ a compatible change of the schema would move values to other columns:
 | int or string | long or string | IncompatibleError, because the numbers would move from `int` to `long` |
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from pyiceberg import types

@@ -5,8 +5,6 @@ is the only top-level column with notes, and its lists grow with each kind of ev
 notes of its first nested column. The rule applies to all catalogs, because a table can be registered in Glue later.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from pyiceberg.schema import Schema

@@ -11,8 +11,6 @@ A record that cannot be decoded becomes a row with an error, and stays that way 
 fault and not the record, the decoder therefore raises an exception, so that the writer retries later.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

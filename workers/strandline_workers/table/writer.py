@@ -5,8 +5,6 @@ table, and ends at the first problem that it cannot handle. This module then rep
 next session. Recovery from every failure is thus the same as a restart.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import random

@@ -6,8 +6,6 @@ pieces join, regardless of the other partitions. A partition of an internal topi
 offsets, unless its own snapshot is later.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple

@@ -7,8 +7,6 @@ If a tail cannot be used, all partitions end at the newest tail below it that ca
 whether the restore accepts that loss. If partitions lag in the cut, `whole_cut` decides whether the restore returns to it.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ The objects arrive in any order, and each has pieces of many partitions. Each pi
 record links to the partition's previous record, so the memory grows with the partitions and not with the pieces.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import struct

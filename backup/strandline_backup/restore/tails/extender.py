@@ -1,7 +1,5 @@
 """Extends the manifest of one partition at a time, and owns the scratch file of an attempt."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from dataclasses import replace

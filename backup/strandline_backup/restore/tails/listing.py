@@ -3,8 +3,6 @@
 An attempt lists the tails once. It therefore restores one fixed state, even if the source keeps adding tails.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

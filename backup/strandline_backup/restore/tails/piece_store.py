@@ -5,8 +5,6 @@ therefore keeps the pieces in the scratch file. If they do not all fit, it keeps
 most requests. It reads the others from the source's bucket by range, so the size of a chain is not limited.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Final

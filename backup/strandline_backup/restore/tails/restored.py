@@ -1,7 +1,5 @@
 """Applies the source's tails for either recovery target, and tells the rest of the restore what they have added."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 

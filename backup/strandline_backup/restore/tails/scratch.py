@@ -4,8 +4,6 @@ The file has no name, so the operating system removes it however the process end
 from any thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

@@ -7,8 +7,6 @@ one object at a time. The batches stay where they are in the `PieceStore`, and o
 An object's name is a hash of its content, so two attempts never write different bytes under one key (invariant 4).
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence

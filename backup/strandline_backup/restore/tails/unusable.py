@@ -10,8 +10,6 @@ a bucket receives the objects of its last tails in any order.
 | cover more, or an unknown time | stalls, until the user repairs them or accepts the loss |
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final
 

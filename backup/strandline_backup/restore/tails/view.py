@@ -1,7 +1,5 @@
 """Shows the source's bucket as if the segments that a restore has built from tails had been uploaded."""
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left, insort
 from collections.abc import AsyncIterator, Sequence

@@ -27,8 +27,6 @@ The table applies after unusable tails are dropped, so damage never leads to a s
 See docs/design/backup.md#lagging-partitions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Sequence
 from typing import Final, NamedTuple
 from uuid import UUID

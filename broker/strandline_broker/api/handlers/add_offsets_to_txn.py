@@ -9,8 +9,6 @@ partition of `__consumer_offsets`, so that partition must join the transaction l
 This request adds the partition. The offsets themselves follow in TxnOffsetCommit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -17,8 +17,6 @@ transaction on each of them. This API has two kinds of senders:
   announcement, so the coordinator adds the partition on their behalf.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any

@@ -13,8 +13,6 @@ The handler first validates each entry on its own, and then stores all valid ent
 own error and does not affect the others. The valid entries share the result of the write.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping

@@ -8,8 +8,6 @@ Differences from Kafka: the same as for IncrementalAlterConfigs.
 Version notes: v1 as v0, v2 flexible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

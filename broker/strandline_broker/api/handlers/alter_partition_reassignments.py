@@ -26,8 +26,6 @@ normally shrink that partition again, but the recorded override prevents it. Whe
 replicas, the factor becomes 3.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence

@@ -10,8 +10,6 @@ In Kafka, this request moves replicas between the disks of one broker. Here it c
 each replica is already in the requested directory. A reassignment plan that names the current directories therefore works.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any

@@ -10,8 +10,6 @@ has its error from the start. The others are passed to the group coordinator, wh
 and their rows are then updated with its results.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from strandline_broker.api.authorization import READ_GROUP, READ_TOPIC

@@ -14,8 +14,6 @@ The response has one result for each user. If any change of a user is invalid, n
 changes of all other users are stored in one write to the cluster store.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any

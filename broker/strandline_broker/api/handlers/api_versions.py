@@ -15,8 +15,6 @@ The request is frequent and the response rarely changes. The handler therefore w
 *frame*), and keeps the encoded responses instead of building one each time.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_broker.api.context import BrokerApi

@@ -6,8 +6,6 @@ as in Kafka, and clients then use DescribeGroups. The client also needs Describe
 Version notes: v1 member type (KIP-1099).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 
 from strandline_broker.api.context import BrokerApi, Request

@@ -16,8 +16,6 @@ The handler translates the request, checks the permissions and passes it to the 
 later through a ticket (`api.groups`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from typing import Any

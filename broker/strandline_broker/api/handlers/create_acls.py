@@ -11,8 +11,6 @@ them. The response has one result for each ACL, in the order of the request. An 
 valid ones share the result of storing them. An ACL that already exists counts as created. The code calls an ACL a *rule*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

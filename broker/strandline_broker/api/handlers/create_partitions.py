@@ -13,8 +13,6 @@ object, the Kubernetes resource with the topic's desired state. It then waits un
 (`api.topic_changes`). The topics of a request are handled concurrently, and succeed or fail independently.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Mapping

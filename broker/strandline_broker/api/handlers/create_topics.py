@@ -24,8 +24,6 @@ independently:
    created the partitions (`api.topic_changes`). A request that only validates skips this step.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Mapping

@@ -12,8 +12,6 @@ same ACL can have several owners, each with its own copy. This request deletes o
 copy remains, the ACL still applies, and its row in the response has an error that names the owners.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -10,8 +10,6 @@ handler starts all deletions at once, and gives each a ticket through which the 
 `ResponseCollector` sends the response when every group has a result (`api.groups`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

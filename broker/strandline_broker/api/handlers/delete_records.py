@@ -12,8 +12,6 @@ offset. The response has the partition's *low watermark*, which is the lowest lo
 partitions of a request are handled concurrently, and succeed or fail independently.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

@@ -9,8 +9,6 @@ The handler rejects denied and unknown topics itself. It passes the others to th
 of a group at a time. The coordinator reports a result for each partition, but the response has only one row for each topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from uuid import UUID
 

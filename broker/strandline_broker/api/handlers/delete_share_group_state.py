@@ -4,8 +4,6 @@ Differences from Kafka: the state of a deleted topic can be deleted. `Cluster.sp
 with POLICY_VIOLATION.
 """
 
-from __future__ import annotations
-
 import functools
 
 from strandline_broker.api.share_state import ShareStateHandler

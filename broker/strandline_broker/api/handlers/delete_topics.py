@@ -14,8 +14,6 @@ A topic is *unserved* if it has a Topic object but no partitions, for example be
 cannot see such a topic, but its object keeps them from creating the topic again, so they must be able to delete it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Mapping

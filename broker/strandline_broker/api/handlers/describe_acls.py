@@ -13,8 +13,6 @@ mirror uses them to find out which ACLs of its target cluster are declared by re
 The handlers of CreateAcls and DeleteAcls share the helper functions of this module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

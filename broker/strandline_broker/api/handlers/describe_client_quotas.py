@@ -13,8 +13,6 @@ client id "billing". A *strict* filter matches only the first, because it exclud
 name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 

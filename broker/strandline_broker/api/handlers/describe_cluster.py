@@ -10,8 +10,6 @@ listeners, and the client gets the addresses of the listener that it has connect
 Leases, the objects in the cluster store that they keep renewing (`api.brokers`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -27,8 +27,6 @@ the group. They cover the group's lost records and its *dropped* records, on whi
 the delivery limit.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence

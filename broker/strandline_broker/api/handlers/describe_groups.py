@@ -13,8 +13,6 @@ A description includes every member's metadata and assignment, so it can be larg
 the response, and lets other clients be served while a long one is built.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Mapping
 from typing import Any
 

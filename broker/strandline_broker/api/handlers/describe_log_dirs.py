@@ -8,8 +8,6 @@ Tools such as `kafka-log-dirs` use this request to learn how much disk space eac
 broker describes only its own replicas, so a tool sends the request to every broker.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any

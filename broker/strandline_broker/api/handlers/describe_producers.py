@@ -10,8 +10,6 @@ A partition can have many producers, so `encode_limited_rows` limits the size of
 list. The handler therefore flattens the request into partitions, and groups their rows by topic again at the end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Mapping
 from typing import Any, NamedTuple
 

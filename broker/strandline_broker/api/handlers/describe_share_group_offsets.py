@@ -16,8 +16,6 @@ These numbers are spread over several brokers, so the handler fills in the respo
 3. It reads the high watermarks from the partitions' leaders, and computes the lags.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple

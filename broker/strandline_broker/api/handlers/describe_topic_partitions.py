@@ -16,8 +16,6 @@ elected without losing any.
 A partition of a lost slice is listed without a leader, so that clients do not take it for deleted (`api.lost_partitions`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -8,8 +8,6 @@ the partitions that the transaction includes. The handler checks the permissions
 not describe. `encode_limited_rows` limits the size of the response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Mapping
 from functools import partial
 from typing import Any

@@ -10,8 +10,6 @@ credentials from the cluster store for each request. They include both the users
 that User resources declare.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any

@@ -16,8 +16,6 @@ There are two types of election:
 The partitions are grouped by slice, so that each PartitionSet is written only once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from enum import IntEnum

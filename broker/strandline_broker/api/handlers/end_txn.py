@@ -12,8 +12,6 @@ marker to each partition of the transaction. The shard of this transactional id 
 ticket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -50,8 +50,6 @@ response lists the aborted transactions that overlap the records, and the client
 helpers.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -29,8 +29,6 @@ changes that send no notification (a new log start offset, a reopened partition)
 follower was last caught up. A feed has at most one entry per partition of its session.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

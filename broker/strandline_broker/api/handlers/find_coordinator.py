@@ -10,8 +10,6 @@ id, a transactional id or a share partition. Each key maps to one partition of a
 partition is the key's coordinator.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Mapping

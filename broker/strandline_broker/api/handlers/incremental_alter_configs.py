@@ -14,8 +14,6 @@ A request with only a SUBTRACT on a group's key `strandline.exhausted.TOPIC-PART
 Version notes: v1 flexible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

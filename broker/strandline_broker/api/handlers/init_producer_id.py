@@ -18,8 +18,6 @@ aborts an open transaction gets CONCURRENT_TRANSACTIONS, and the handler must no
 transaction ended, which `strandline transactions abort` reads between its requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ the group coordinator issued its requests replaces the check of the state epoch.
 client requests with POLICY_VIOLATION.
 """
 
-from __future__ import annotations
-
 import functools
 
 from strandline_broker.api.share_state import ShareStateHandler

@@ -15,8 +15,6 @@ with SyncGroup.
 The handler passes the request to the group's shard, which responds through a ticket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

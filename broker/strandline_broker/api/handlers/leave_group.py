@@ -10,8 +10,6 @@ remove static members, which do not leave by themselves.
 The handler passes the request to the group's shard, which responds through a ticket.
 """
 
-from __future__ import annotations
-
 from strandline_broker.api.authorization import READ_GROUP
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.groups import PendingGroupRequest

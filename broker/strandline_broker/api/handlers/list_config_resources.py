@@ -8,8 +8,6 @@ An admin client sends this request to learn which names it can pass to DescribeC
 live brokers, and the groups that have a configuration of their own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

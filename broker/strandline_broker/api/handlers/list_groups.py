@@ -8,8 +8,6 @@ A client with Describe on the cluster sees every group. Any other client sees on
 no error for the rest. The groups are collected from the broker's shards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

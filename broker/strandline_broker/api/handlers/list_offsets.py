@@ -25,8 +25,6 @@ records that a consumer has missed. A *miss* is a range of offsets that was dele
 An `OffsetAt` is the result for one partition: a timestamp, an offset and a leader epoch, each -1 if it does not apply.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Mapping

@@ -7,8 +7,6 @@ listed. A *queued* reassignment has been accepted, but its new replicas have not
 a tool would otherwise conclude that it has finished.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 

@@ -13,8 +13,6 @@ fixed length, which are searched from left to right without backtracking. For ex
 `orders-` and `-eu.`. The first must match at the start of the id, and the last at its end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Mapping

@@ -28,8 +28,6 @@ until the object is fixed, even if no Kafka client created it, because clients w
 Source: Apache Kafka 4.2, `KRaftMetadataCache.getPartitionMetadata`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -14,8 +14,6 @@ partitions are then merged into the coordinator's response, so the client gets a
 The handler passes the request to the group's shard, which responds through a ticket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -9,8 +9,6 @@ partitions are then merged into the coordinator's response, so the client gets a
 The coordinator responds through a ticket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -16,8 +16,6 @@ transaction. With `require_stable`, the client retries instead of resuming at su
 one group, `_respond` converts that result to the older layout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Collection, Iterable, Mapping
 from typing import Any
 from uuid import UUID

@@ -11,8 +11,6 @@ leader epoch of its last record, and the leader returns the offset at which that
 has read up to offset 120 and the epoch ends at 100, the log was truncated and the consumer must go back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

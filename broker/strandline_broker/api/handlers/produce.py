@@ -49,8 +49,6 @@ that an unavailable coordinator does not block other producers.
 `ProduceHandler.handle` runs for every request and batch, so it inlines the common case instead of calling helpers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import struct

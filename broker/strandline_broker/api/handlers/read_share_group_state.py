@@ -4,8 +4,6 @@ Differences from Kafka: an uninitialized share partition gets UNKNOWN_TOPIC_OR_P
 `Cluster.spec.kafkaAdmin: None` rejects client requests with POLICY_VIOLATION.
 """
 
-from __future__ import annotations
-
 import functools
 
 from strandline_broker.api.share_state import ShareStateHandler

@@ -6,8 +6,6 @@ an outdated summary. An unknown topic is reported as uninitialized.
 Version notes: v1 delivery complete count (KIP-1226).
 """
 
-from __future__ import annotations
-
 import functools
 
 from strandline_broker.api.share_state import ShareStateHandler

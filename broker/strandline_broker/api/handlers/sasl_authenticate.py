@@ -12,8 +12,6 @@ The handler decodes the request's bytes itself instead of using the general deco
 unauthenticated clients and its secrets should be copied as little as possible.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_protocol.apis import ApiKey

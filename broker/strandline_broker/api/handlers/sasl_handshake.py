@@ -7,8 +7,6 @@ Version notes: after v0, tokens follow without Kafka headers (KIP-43); after v1,
 This is a frame handler, because the request comes from unauthenticated clients and must not wait for the generic codec.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_protocol.apis import ApiKey

@@ -7,8 +7,6 @@ INVALID_RECORD_STATE, and another broker returns NOT_LEADER_OR_FOLLOWER; Kafka r
 Version notes: v2 renewals (KIP-1222).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_broker.api.share_delivery.operation import ShareOperation

@@ -18,8 +18,6 @@ member's session (`api.share_delivery.sessions`). `ShareOperation` does the rest
 | `FINAL_EPOCH` | closes the session after the acknowledgements have been applied |
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_broker.api.share_delivery.operation import RECORD_LIMIT_MODE, ShareOperation

@@ -4,8 +4,6 @@ Differences from Kafka: the response may show a change that is not committed yet
 Describe on every topic that is assigned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 
 from strandline_broker.api.context import BrokerApi, Request

@@ -15,8 +15,6 @@ together with the records it has produced. The handler takes three steps:
 3. It lets the group coordinator write the offsets, and merges the partitions of step 1 into the response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -10,8 +10,6 @@ by raising its level. Strandline raises the levels by itself, so this handler ne
 level that is in effect, or explains why another cannot be set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

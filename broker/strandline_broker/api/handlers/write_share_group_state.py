@@ -8,8 +8,6 @@ requests with POLICY_VIOLATION.
 Version notes: v1 delivery complete count (KIP-1226).
 """
 
-from __future__ import annotations
-
 import functools
 
 from strandline_broker.api.share_state import ShareStateHandler

@@ -11,8 +11,6 @@ Transaction coordinators send this request to partition leaders. Administrators 
 Consumers with read committed cannot read past the start of a transaction until its marker is written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

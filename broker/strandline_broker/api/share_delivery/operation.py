@@ -19,8 +19,6 @@ A *row* is one partition's entry in the response. It has separate errors for the
 Source: Apache Kafka 4.2, `KafkaApis.handleShareFetchRequest`, `DelayedShareFetch`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -10,8 +10,6 @@ broker has one `ShareDelivery`, which holds three things for that purpose:
 A handler calls `admit`, finds the member's session, and passes it to a `ShareOperation`, which serves the request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

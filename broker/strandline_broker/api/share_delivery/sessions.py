@@ -23,8 +23,6 @@ Only the principal that opened a session may use or replace it, because member i
 Source: Apache Kafka 4.2, `SharePartitionManager`, `ShareSessionCache`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final

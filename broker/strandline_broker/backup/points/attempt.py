@@ -15,8 +15,6 @@ depends on the partition:
 | any other | the point lists it with the reason, and a restore uses its newest uploaded state |
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from abc import ABC, abstractmethod

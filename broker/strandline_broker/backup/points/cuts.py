@@ -15,8 +15,6 @@ The order of the rolls is fixed, so each log keeps its period. A late roll can i
 cut, so a log counts as blocked only from its own turn. A flush and a log with a waiting DeleteRecords are never paced.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import TYPE_CHECKING

@@ -15,8 +15,6 @@ turn. It consults the pins of that moment, so a delayed deletion cannot overtake
 release. See docs/design/backup.md#restore-points.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

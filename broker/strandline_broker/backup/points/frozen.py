@@ -5,8 +5,6 @@ cut, the partition is *frozen*: producers continue, but retention and compaction
 Subclasses bring the records below the cuts to the bucket, and unfreeze each partition as soon as they are done with it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_broker.replica.partition import Alignment

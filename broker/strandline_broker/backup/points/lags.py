@@ -23,8 +23,6 @@ A partition that lags in the point is judged in every tail of the chain, because
 uploads. Partitions of deleted topics do not count.
 """
 
-from __future__ import annotations
-
 from types import MappingProxyType
 from typing import TYPE_CHECKING, NamedTuple
 

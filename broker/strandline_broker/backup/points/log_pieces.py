@@ -5,8 +5,6 @@ batches that the manifest lacks, so that the point need not wait. It keeps the p
 continue the manifest, so each batch is stored once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 from typing import TYPE_CHECKING, NamedTuple

@@ -6,8 +6,6 @@ One broker, the *writer*, takes a point by sending a series of steps to all part
 inter-broker listener serves.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from enum import StrEnum

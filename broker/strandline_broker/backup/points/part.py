@@ -1,7 +1,5 @@
 """Stores one broker's *part* of a restore point, which has the cuts of its partitions and the offsets of its groups."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from strandline_broker.backup.offset_snapshots import Capture

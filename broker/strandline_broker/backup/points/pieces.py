@@ -5,8 +5,6 @@ records up to the cut as *pieces*. Pieces are small, so the event loop can verif
 no thread competes for the GIL.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING
 

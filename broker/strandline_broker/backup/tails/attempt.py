@@ -4,8 +4,6 @@ The steps are those of a restore point. A partition that the tail cannot cover l
 know no lags, so the attempt fails instead while one of them runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import Counter

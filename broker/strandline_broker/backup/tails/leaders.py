@@ -15,8 +15,6 @@ coordinator can send a marker only to a leader that its view has.
 See docs/design/backup.md#taking-a-tail.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import TYPE_CHECKING
 

@@ -11,8 +11,6 @@ has taken over the bucket, or it has 10,000 tails. The next point is due:
 - otherwise one interval after the last point, or after `tiering_tail_span_ms` if that is longer.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_broker.backup.points.lags import Start

@@ -5,8 +5,6 @@ A coordinator that did not take part in that point stores all of its groups. If 
 tail, the tail only names the object that has it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple

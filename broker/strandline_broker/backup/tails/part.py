@@ -12,8 +12,6 @@ that took no part in that point stores all of its groups. An unchanged snapshot 
 begun since, and the tail only names the object that has it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

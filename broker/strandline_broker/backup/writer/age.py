@@ -17,8 +17,6 @@ The verdict follows these rules:
   have no series.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from strandline_cluster.bucket.restore_points import LATE_AFTER_S, age_limit_ms

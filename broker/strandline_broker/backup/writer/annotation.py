@@ -1,7 +1,5 @@
 """Changes the annotations on ClusterState through which the writer announces restore points and tails."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from strandline_broker.backup.points.messages import AttemptError

@@ -4,8 +4,6 @@ The status and the upload deadline depend on the announcement, but the tails do 
 an unavailable cluster store can delay without harm.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

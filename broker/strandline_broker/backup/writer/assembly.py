@@ -3,8 +3,6 @@
 See docs/design/backup.md#the-next-point.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -13,8 +13,6 @@ records, the point has no end for it, and the intact records are kept like repla
 partition lags.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple

@@ -8,8 +8,6 @@ point, and below a point that has neither copied the old chain nor an end for ev
 while a chain exists, the writer takes a last point before it withdraws it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The input and the pause that the schedules of points and tails share."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:

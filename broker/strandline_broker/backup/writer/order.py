@@ -4,8 +4,6 @@ No attempt begins while another of either kind is before its Release, so a highe
 kind can overlap an attempt of the other.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING

@@ -22,8 +22,6 @@ An attempt begins every 0.95 intervals, so that its uploads replace those of the
 once after a repair, after a change of the interval, and when the writer's scrub finds the point unusable.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple

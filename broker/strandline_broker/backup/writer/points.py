@@ -9,8 +9,6 @@ Taking a point has these steps (docs/design/backup.md#restore-points):
 5. Store the point, *announce* it in the annotation, and delete older points and tails.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from dataclasses import replace

@@ -17,8 +17,6 @@ deletes all points instead. The model checker does not cover this exception. A p
 still consistent, and a restore stalls if its objects are gone.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Any
 

@@ -14,8 +14,6 @@ objects. A DeleteRecords request waits while its partition is frozen, so an atte
 abandoned. That happens once for each tail, because Kafka Streams deletes records every 30 s.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple

@@ -5,8 +5,6 @@ after it has stored a tail that began later, and in which only offline partition
 point, the writer takes that point and another tail. See docs/design/backup.md#tails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -5,8 +5,6 @@ named by the epoch and a sequence number, so those of a new writer outrank those
 has counted outlives its term.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

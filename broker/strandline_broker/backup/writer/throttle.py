@@ -6,8 +6,6 @@ Pauses in which a commit has waited may take 1 % of the time, after an allowance
 offsets a second into tails.
 """
 
-from __future__ import annotations
-
 import math
 
 from strandline_broker.backup.writer.facts import Wait

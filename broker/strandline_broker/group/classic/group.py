@@ -45,8 +45,6 @@ Source: Kafka 4.2, `ClassicGroup` (also `selectProtocol`, `computeSubscribedTopi
 `ClassicGroupState`. Cooperative rebalancing (KIP-429) is up to the clients, and needs nothing here.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -30,8 +30,6 @@ Source: Kafka 4.2, `GroupMetadataManager`: `classicGroupJoinToClassicGroup` and 
 `expireClassicGroupMemberHeartbeat`; KIP-800 (reasons).
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from dataclasses import dataclass

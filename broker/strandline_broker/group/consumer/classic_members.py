@@ -17,8 +17,6 @@ that were recorded in `out`.
 Source: Kafka 4.2, `GroupMetadataManager.classicGroupJoinToConsumerGroup` and its siblings.
 """
 
-from __future__ import annotations
-
 import random
 
 from strandline_broker.group import requests

@@ -15,8 +15,6 @@ translate with the `ClusterMetadata`.
 Source: Kafka 4.2, `ConsumerProtocolSubscription.json`, `ConsumerProtocolAssignment.json`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection, Mapping
 from typing import NamedTuple

@@ -23,8 +23,6 @@ The state that clients see is not stored, but follows from the epochs:
 Source: Kafka 4.2, `ConsumerGroup`; KIP-1251 for commits with an older member epoch.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any, NamedTuple
 

@@ -21,8 +21,6 @@ No step waits for another member, so a member whose target is unchanged never st
 Source: Kafka 4.2, `GroupMetadataManager.consumerGroupHeartbeat`, `GroupCoordinatorService`.
 """
 
-from __future__ import annotations
-
 import base64
 import random
 

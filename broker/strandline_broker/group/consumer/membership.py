@@ -17,8 +17,6 @@ The key of such a timer is (kind, group id, member id). Timers are not stored, s
 Source: Kafka 4.2, `GroupMetadataManager`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from strandline_broker.group.consumer import migration, patterns, reconciliation

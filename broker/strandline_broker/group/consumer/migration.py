@@ -24,8 +24,6 @@ members but no leader, and a coordinator that loads this record rebalances. Kafk
 Source: Kafka 4.2, `ConsumerGroup.fromClassicGroup`, `ClassicGroup.fromConsumerGroup`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import partial
 from typing import NamedTuple

@@ -17,8 +17,6 @@ matches in linear time, whereas Python's `re` can take minutes for one name. Com
 Source: Kafka 4.2, `GroupMetadataManager.maybeUpdateRegularExpressions`, `handleRegularExpressionsResult`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

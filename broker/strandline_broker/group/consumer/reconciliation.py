@@ -28,8 +28,6 @@ been removed from the group.
 Source: Kafka 4.2, `CurrentAssignmentBuilder`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from strandline_broker.group.consumer.group import ConsumerGroup

@@ -20,8 +20,6 @@ All values have version 0. For each partition, type 8 also stores the member epo
 partition (KIP-1251). These epochs are in a tagged field, which Kafka 4.2 ignores.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import IntEnum
 from types import MappingProxyType

@@ -16,8 +16,6 @@ such as `yield 1 + len(draft)` is no part of the result. It estimates the work s
 about a microsecond (see `steps`). The results depend only on the input, not on hash order.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

@@ -10,8 +10,6 @@ The values of these records use Kafka's flexible encoding (KIP-482), which has t
 Each function here returns the bytes of one field, and the caller concatenates them. `Reader` has the matching methods.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection, Mapping
 

@@ -18,8 +18,6 @@ them. All stored state therefore changes in one method, `apply`, both during a r
 Source: Kafka 4.2, `ModernGroup`.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping

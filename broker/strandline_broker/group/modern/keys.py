@@ -10,8 +10,6 @@ id as its name. Consumer groups and share groups use this layout with different 
 `KeyFormat`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

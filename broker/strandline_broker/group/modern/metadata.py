@@ -10,8 +10,6 @@ broker share, and each group checks it during a heartbeat:
 A change therefore costs nothing for a group until one of its members sends a request.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, NamedTuple

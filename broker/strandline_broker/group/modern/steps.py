@@ -4,8 +4,6 @@ A computation is a generator that yields the work it has done since its last yie
 microsecond. Counting work instead of time keeps the state machine deterministic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 type Computation[T] = Generator[int, None, T]

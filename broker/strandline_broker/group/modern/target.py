@@ -17,8 +17,6 @@ previous owner has released it. It is also temporary, because phase 3 is missing
 again.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

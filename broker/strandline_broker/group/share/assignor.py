@@ -19,8 +19,6 @@ work since the previous one (see `modern.steps`). The result depends only on the
 Source: Kafka 4.2, `SimpleAssignor`, for the number of members per partition.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

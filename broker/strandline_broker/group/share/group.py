@@ -13,8 +13,6 @@ initialized, and a subscribed partition is *unready* until then.
 Source: Kafka 4.2, `ShareGroup`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, NamedTuple
 

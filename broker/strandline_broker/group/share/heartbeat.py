@@ -13,8 +13,6 @@ The functions do no I/O. They add records and timers to an `Outbox`, which the c
 Source: Kafka 4.2, `GroupMetadataManager.shareGroupHeartbeat`, `GroupCoordinatorService`, `KafkaApis`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from strandline_broker.group.modern import target

@@ -21,8 +21,6 @@ is purged.
 Source: Kafka 4.2, `GroupMetadataManager`, `GroupCoordinatorService`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, NamedTuple

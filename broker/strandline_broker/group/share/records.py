@@ -19,8 +19,6 @@ All values have version 0. Kafka's format has no field for `StateTopic.partition
 that count in an additional tagged field, which Kafka ignores.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple

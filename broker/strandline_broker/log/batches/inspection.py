@@ -11,8 +11,6 @@ The thread runs its jobs in order. A job covers roughly one batch, and each conn
 submits the next. Connections therefore take turns, and the queue is no longer than their number.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -20,8 +20,6 @@ source's empty batches next to it. Those only preserve the state of producers, w
 docs/design/tools.md#mirrors.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 

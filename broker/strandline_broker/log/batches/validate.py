@@ -15,8 +15,6 @@ A batch beyond `LogConfig.max_decompressed_bytes` is rejected, so no produced ba
 Source: Kafka `LogValidator`, `UnifiedLog.analyzeAndValidateRecords`, `ProduceRequest.validateRecords`.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final
 

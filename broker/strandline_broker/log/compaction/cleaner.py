@@ -50,8 +50,6 @@ Source: Kafka `LogCleaner`, `LogCleanerManager` (`cleanableOffsets`, `grabFilthi
 `groupSegmentsBySize`), `LocalLog.replaceSegments`, `LogLoader.load`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -4,8 +4,6 @@ A coordinator's log is cleaned as often as every 15 s (`early_seals.py`). The st
 as such a cleaning, and has the broker's own priority. `cleaner_worker.py` has the child's program and its protocol.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -18,8 +18,6 @@ are relative to the base timestamp in both cases.
 Source: Kafka `MemoryRecords.filterTo`, `DefaultRecord`, `DefaultRecordBatch.writeEmptyHeader`, KIP-534.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from strandline_protocol.batch import (

@@ -38,8 +38,6 @@ when its input is closed or its parent dies.
 Source: Kafka `Cleaner` (LogCleaner.scala), `SkimpyOffsetMap`, `Throttler`.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import logging

@@ -11,8 +11,6 @@ A log of `__consumer_offsets` can also be due without new records, because of it
 cleaning finds out which markers a log has, so each such log of some size is cleaned once after the broker has opened it.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Final
 

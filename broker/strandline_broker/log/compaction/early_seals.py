@@ -15,8 +15,6 @@ The shares limit the cost, because a cleaning rewrites the whole log. They also 
 cleaned. Each replica seals its own log, because any replica may become the leader.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:

@@ -14,8 +14,6 @@ Each unexpired producer keeps its last marker, so a replica that copies the log 
 A horizon that an earlier version set counts from the time of that cleaning.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 

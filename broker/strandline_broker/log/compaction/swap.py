@@ -30,8 +30,6 @@ that follows a `.cleaned` segment. That one rename therefore decides for all of 
 Source: Kafka `LocalLog.replaceSegments`, `LogLoader.removeTempFilesAndCollectSwapFiles`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Generator, Iterator

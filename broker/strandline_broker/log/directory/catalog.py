@@ -13,8 +13,6 @@ Only `Catalog` changes a record. It has no lock, because the event loop reads it
 threads change different records, and a query iterates over a `dict.copy`, which no other thread can interrupt.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TYPE_CHECKING

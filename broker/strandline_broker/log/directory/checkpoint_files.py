@@ -9,8 +9,6 @@ The event loop may call only `capture`, which takes no lock. The other methods r
 and raise DiskError if a write fails. `log/state/checkpoints.py` has the format of the files.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from contextlib import contextmanager, suppress

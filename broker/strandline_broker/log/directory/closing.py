@@ -1,7 +1,5 @@
 """Closes a log while the broker keeps running, because its partition has left or its directory is about to be renamed."""
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING
 

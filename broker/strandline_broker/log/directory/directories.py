@@ -8,8 +8,6 @@ The event loop may use `held`, `has_unsynced_deletions` and `creation_paused`. T
 in a thread, one call at a time. As an exception, several threads may `claim` and `adopt` directories for different logs.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import threading

@@ -1,7 +1,5 @@
 """Gives an open log access to the files that all logs of a data directory share: the checkpoints and the journal."""
 
-from __future__ import annotations
-
 import errno
 from typing import TYPE_CHECKING
 

@@ -17,8 +17,6 @@ Checkpoints from before format version 9 have no topic ids, so their entries kee
 `attribute_losses` guesses its topic from the partitions that are assigned to the broker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 from uuid import UUID

@@ -40,8 +40,6 @@ many elections, syncs of the file system replace those of many logs' small files
 `fdatasync`, which reports write errors reliably.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -27,8 +27,6 @@ segment. Consumers get the same error after they have waited for 5 s. A step tha
 brokers take over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections import OrderedDict, deque

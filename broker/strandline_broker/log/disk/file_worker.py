@@ -11,8 +11,6 @@ ordered queue, `Log.changes` (see `changes.py`). `FileWorker` then drives that q
 start a new segment without waiting for the creation of a file (see `spares.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final

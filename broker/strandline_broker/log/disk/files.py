@@ -25,8 +25,6 @@ is told to release its file.
 A file whose rename is still queued is known by its new path. `expect_rename` makes the cache find it in the meantime.
 """
 
-from __future__ import annotations
-
 import errno
 import sys
 import threading

@@ -27,8 +27,6 @@ A failed direct sync is never retried, because the kernel has already dropped th
 `on_failed` is called.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -10,8 +10,6 @@ one `SyncWork` for each log, which lists what that log needs, and shares the wai
 4. Sync the file system again, which makes the renames durable.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -16,8 +16,6 @@ While the pool is empty, active segments grow beyond `segment.bytes`. Spares lea
 that deletions can still create their files. Segment files are never reused.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 from collections import deque

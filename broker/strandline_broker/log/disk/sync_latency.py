@@ -7,8 +7,6 @@ A measured duration includes the thread's wait for the GIL, so a busy broker see
 of slow syncs therefore decides, and not their average duration.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _SLOW_S: Final = 0.0005

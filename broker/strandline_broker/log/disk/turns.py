@@ -4,8 +4,6 @@ A long job is a series of short steps in its log's `FileChanges`. One event can 
 would then wait for one step of each. With turns, only a few of those steps are queued at a time.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 

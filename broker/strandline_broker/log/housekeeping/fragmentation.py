@@ -9,8 +9,6 @@ thus collect segments and objects in proportion to its age. The local log and th
   different times keeps the older ones longer. Records are joined only within a window, which limits that delay.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -39,8 +39,6 @@ producers, so `LocalRetention` handles one log at a time and then pauses for `PA
 Source: Kafka `UnifiedLog.deletableSegments` and its predicates; KIP-405.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import logging

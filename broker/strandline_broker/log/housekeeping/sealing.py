@@ -17,8 +17,6 @@ replicas thus create one object. A volume requests nothing for a log that an upl
 with a guarded range, or a log whose uploads are off.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:

@@ -14,8 +14,6 @@ segments a second, which limits the requests of those checks. Compacted logs are
 when their small dirty segments exceed the allowance.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Final, NamedTuple
 

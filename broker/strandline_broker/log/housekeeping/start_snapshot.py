@@ -8,8 +8,6 @@ earlier steps. The logs of a broker take turns (`disk/turns.py`), because an upg
 If the rebuild fails, for example at a damaged range, the offloading continues without the snapshot.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 from collections import deque

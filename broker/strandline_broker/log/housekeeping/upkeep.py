@@ -3,8 +3,6 @@
 Every method runs on the event loop. `server/upkeep.py` calls them on a timer, and `server/full_disk.py` to free space.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING
 

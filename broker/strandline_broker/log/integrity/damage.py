@@ -21,8 +21,6 @@ accepts a gap if the log may have one there, or if the following batch confirms 
 written, or was only partly written before a crash.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple

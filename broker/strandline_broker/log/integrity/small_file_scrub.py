@@ -11,8 +11,6 @@ A file is repaired if it is damaged, missing, or valid but old. A file that an e
 without a checksum, is written too, but is not reported as damaged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from functools import partial

@@ -18,8 +18,6 @@ A transaction can begin in one segment and end in a later one with its marker. S
 `SeenTransactions` carries the open transactions from one to the next. See docs/design/log.md#damage-on-the-volume.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import dataclass, field

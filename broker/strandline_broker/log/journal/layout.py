@@ -7,8 +7,6 @@ Page numbers keep rising when the ring wraps, so page `n` is at the index `n % p
 group's first page therefore also serves as its sequence number. A group may continue at the start of the file.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from typing import Final, NamedTuple

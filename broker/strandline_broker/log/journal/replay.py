@@ -7,8 +7,6 @@ is unknown which logs had entries in the bad groups.
 Everything here blocks and raises DiskError.
 """
 
-from __future__ import annotations
-
 import errno
 import struct
 from contextlib import closing

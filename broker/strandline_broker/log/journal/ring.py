@@ -11,8 +11,6 @@ become reusable only when the group that names it is durable. One page always st
 A ring is sealed after a failed write, and before it is read. A sealed ring is never written again.
 """
 
-from __future__ import annotations
-
 import errno
 import threading
 from typing import Final

@@ -7,8 +7,6 @@ The event loop may use `ids`, `unused_ids` and `take_replay_error`. Everything e
 Several threads may replay different logs at the same time.
 """
 
-from __future__ import annotations
-
 import errno
 import threading
 from contextlib import suppress

@@ -24,8 +24,6 @@ KiB, because the ring's next write would wait behind a larger sync in the volume
 settles nothing.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from functools import partial

@@ -10,8 +10,6 @@ An entry leaves the buffer only after its write has succeeded, so lookups never 
 loses nothing. The subclasses in `indexes.py` and `transactions.py` define the entries and the lookups.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, ClassVar

@@ -19,8 +19,6 @@ closed, because an index can always be rebuilt from its segment. Lookups search 
 near the log end, and then the file with a few small reads. An index is never memory-mapped or loaded whole.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import struct

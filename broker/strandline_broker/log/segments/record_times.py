@@ -17,8 +17,6 @@ Otherwise, for example after a restart, it is found in these steps:
 3. At a later check, `is_older` uses that result. Until then it returns False, so the segment is kept.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import closing
 from functools import partial

@@ -10,8 +10,6 @@ opposed to the offset of a record.
 Both read the file in chunks, so that many small batches share one system call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

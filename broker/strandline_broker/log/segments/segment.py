@@ -19,8 +19,6 @@ bytes raises `ColdRead` instead, and the caller repeats the call when a thread h
 second on the counter of `log.disk.cold_reads`, which saves appends and reads from reading a clock.
 """
 
-from __future__ import annotations
-
 import logging
 import struct
 import threading

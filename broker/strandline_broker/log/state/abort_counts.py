@@ -19,8 +19,6 @@ segments were replaced, and after the repair of an index. A crash can leave the 
 | the deletion of segments | none, because offsets below the first segment are ignored |
 """
 
-from __future__ import annotations
-
 import logging
 from bisect import bisect_right
 from collections import Counter

@@ -20,8 +20,6 @@ delayed response postpones a deadline. When the wall clock is set back, a runnin
 broker is down, a step that is smaller than the record's age goes unnoticed, and delays the upload by that much.
 """
 
-from __future__ import annotations
-
 import logging
 import struct
 import zlib

@@ -26,8 +26,6 @@ checked the result (docs/design/tiering.md#claim-then-read-write-then-look). Fol
 responses.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import TYPE_CHECKING, Any

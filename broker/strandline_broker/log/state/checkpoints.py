@@ -26,8 +26,6 @@ The files are written with `Disk.write_atomic`, so a reader finds either the old
 with a checksum (`checksums.py`), unless an earlier version wrote it or it is one of Kafka's files and has no entries.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -13,8 +13,6 @@ Earlier versions never write a tab, so a file without tabs is an old file and is
 with two tabs so that one flipped bit cannot make a new file look like an old one.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from crc32c import crc32c

@@ -17,8 +17,6 @@ The file is durable before the log changes, so after a crash it may overstate wh
 The cleaner's thread and the threads that run the log's file changes both write it, under a lock.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, NamedTuple

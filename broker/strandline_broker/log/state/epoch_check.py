@@ -10,8 +10,6 @@ epoch of only one batch. If two or more batches disagree with the file, the file
 docs/design/log.md#damage-on-the-volume.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING
 

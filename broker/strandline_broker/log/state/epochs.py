@@ -14,8 +14,6 @@ as synced.
 Source: Kafka `LeaderEpochFileCache`, KIP-101, KIP-279.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 from typing import Final

@@ -30,8 +30,6 @@ manifest supplies it. If the records were deleted and this replica leads, there 
 `TieringStuck` until an administrator deletes the records below the local start again.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 

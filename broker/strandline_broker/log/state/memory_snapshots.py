@@ -15,8 +15,6 @@ A leader that was killed must usually truncate right after its start. Recovery t
 replay passes the recorded high watermark.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:

@@ -20,8 +20,6 @@ at most about as much space as their segments, or 16 KiB each, so a log with man
 some. A replay verifies each marker's checksum, and a damaged marker is a replay gap.
 """
 
-from __future__ import annotations
-
 import logging
 from bisect import bisect_right
 from typing import TYPE_CHECKING, NamedTuple

@@ -9,8 +9,6 @@ A log reads these files when it opens (`evidence.py`), and the scrub writes them
 The fault tests damage every file in `SMALL_FILES`. docs/formats.md describes the contents.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Final

@@ -10,8 +10,6 @@ before the newest `SNAPSHOTS_KEPT` are removed, except those at the segments of 
 snapshots of deleted segments.
 """
 
-from __future__ import annotations
-
 import logging
 from bisect import bisect_right, insort
 from functools import partial

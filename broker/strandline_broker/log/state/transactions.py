@@ -27,8 +27,6 @@ New entries are buffered in memory and written in blocks, at the latest before a
 Source: Kafka `ProducerStateManager` (`ongoingTxns`, `unreplicatedTxns`), `AbortedTxn`, `TransactionIndex`.
 """
 
-from __future__ import annotations
-
 import errno
 import struct
 from bisect import bisect_left

@@ -22,8 +22,6 @@ A broker that is the only voter trusts its own clock. Otherwise these rules appl
   renewal of another broker's Lease, or else from the time that the broker trusted as the only voter.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_cluster.reports.clock_skew import MAX_SKEW_MS

@@ -5,8 +5,6 @@ begin only after the start, and reach only brokers that share a partition. Lease
 Lease looks like a slow clock. A slow clock only delays deletions, so a broker that stays alone does fall back to a Lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import struct

@@ -3,8 +3,6 @@
 Limits that make room by themselves, such as those on idempotent producers and deleted topics, are not listed.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial

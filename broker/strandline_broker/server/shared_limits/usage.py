@@ -1,7 +1,5 @@
 """Describes how much of a shared limit is in use, and finds the application that uses the most."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable

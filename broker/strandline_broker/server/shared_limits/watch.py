@@ -1,7 +1,5 @@
 """Reports the problem `LimitNearlyReached` for every limit that `catalogue` measures."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterable

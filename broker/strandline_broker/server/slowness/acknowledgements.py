@@ -9,8 +9,6 @@ leader in *windows* of `WINDOW_S`. A window with writes is slow in two cases:
 Four slow windows among the last six raise the problem, and six in a row that are not slow end it.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Turns the totals of two metrics, the event loop's busy time and the duration of syncs, into recent averages."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -18,8 +18,6 @@ Durations are counted in ticks, so no time passes while this broker is paused.
 CPU time measures whether a peer is overloaded, because busy time would excuse a throttled broker.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, deque
 from typing import TYPE_CHECKING, Final, NamedTuple

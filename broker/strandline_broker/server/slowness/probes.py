@@ -4,8 +4,6 @@ A probe has Strandline's own API key, `PROBE_KEY`, which only the inter-broker l
 own, so it never waits for a fetch. The receiver's event loop responds at once. `docs/formats.md` has the layout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import struct

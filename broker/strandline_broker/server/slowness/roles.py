@@ -9,8 +9,6 @@ always safe, because it only delays acknowledgements.
 would keep the producers waiting for that long.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.replica.isr_keeper import live_brokers

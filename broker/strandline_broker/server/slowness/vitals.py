@@ -5,8 +5,6 @@ The duration of a log's sync depends on its size, so it cannot be compared betwe
 slow. Its own time then shows whether all volumes are as slow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

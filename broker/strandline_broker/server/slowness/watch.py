@@ -1,7 +1,5 @@
 """The task that measures this broker and probes its peers once a second, and publishes the results."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -16,8 +16,6 @@ of the kio library do not have the extension.
 Source: Apache Kafka 4.2, `InitializeShareGroupStateRequest.json` and the other schemas of these APIs.
 """
 
-from __future__ import annotations
-
 import functools
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -18,8 +18,6 @@ The difficulty is that a request may arrive twice, or long after its sender has 
 Source: Apache Kafka 4.2, `ShareCoordinatorShard`, `PersisterStateBatchCombiner`.
 """
 
-from __future__ import annotations
-
 import bisect
 import heapq
 import operator

@@ -10,8 +10,6 @@ The format is Kafka's, so that Kafka's formatters can read the topic. Values tha
 Source: Apache Kafka 4.2, `ShareSnapshotKey.json`, `ShareSnapshotValue.json`.
 """
 
-from __future__ import annotations
-
 import itertools
 import struct
 from collections.abc import Sequence

@@ -16,8 +16,6 @@ with outdated state either. If the operations changed nothing, the append has on
 Source: Apache Kafka 4.2, `ShareCoordinatorShard`.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

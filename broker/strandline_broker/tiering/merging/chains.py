@@ -10,8 +10,6 @@ previous one ends:
     chains    |-----d-----|--c--|           |--e--|-f-|
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple

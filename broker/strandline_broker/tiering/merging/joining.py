@@ -14,8 +14,6 @@ same results from the new object:
 `parse_input` and `MergedObject.build` examine every batch, so a broker calls them in a thread.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 

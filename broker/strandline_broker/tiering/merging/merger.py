@@ -18,8 +18,6 @@ while it is hidden, aligns, awaits a repair, has failing uploads, or has 1,000 o
 After a failure, the other runs go first. A run that has failed five times is reported as `BucketOperationFailing`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final

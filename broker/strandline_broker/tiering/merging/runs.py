@@ -11,8 +11,6 @@ again, so its entries are merged only with others of a similar size. Every other
 The last entry stays, because new replicas and aligning leaders read it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 

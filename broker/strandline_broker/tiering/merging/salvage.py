@@ -26,8 +26,6 @@ one entry is kept but not copied, until DeleteRecords gives up the first gap. A 
 until a listing lacks it. A partly repaired entry counts toward `retention.bytes` with its whole former size.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import logging

@@ -4,8 +4,6 @@ Merges only save costs, so they must not delay the uploads that protect new reco
 own thread, and use the uploads' bandwidth in small portions. They read their inputs slowly, unless a backlog requires more.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -5,8 +5,6 @@ values, which spell each field as Kafka's tools do, and this module converts the
 use librdkafka. Deleting uses the project's own client, `ProtocolAdmin`, for the reason given in `delete_acls`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

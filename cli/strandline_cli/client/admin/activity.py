@@ -11,8 +11,6 @@ Many groups share these requests. A broker that does not report activity, such a
 says what is missing.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace

@@ -8,8 +8,6 @@ The two types need different requests. librdkafka sends those for consumer group
 an instance from `connect`.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple

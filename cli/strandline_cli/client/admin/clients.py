@@ -4,8 +4,6 @@ Leaders alone would miss the consumers that read from followers, and the clients
 does not report, the result says so, because the rows of the others can then be incomplete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple

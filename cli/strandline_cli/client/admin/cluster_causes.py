@@ -4,8 +4,6 @@ A quota, an offline partition and a coordinator that cannot store commits are fi
 replica that is out of sync often affects no consumer, so it is reported only for a member that looks stuck or slow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final

@@ -6,8 +6,6 @@ sends OffsetFetch with `ProtocolAdmin`, and retries at the new coordinator. It f
 impossible, as with Kerberos or with Kafka before 3.0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -7,8 +7,6 @@ ListOffsets skips the oldest records if the bucket has lost them, although they 
 (see `reading.gaps`). A plan lists such offsets separately, because they cannot be counted and have no known time.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

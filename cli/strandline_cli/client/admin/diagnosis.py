@@ -21,8 +21,6 @@ A throttled member gets no other finding, and no member is called stuck or slow 
 Repeated rebalances end as a finding after two minutes and two missed repeats, or when the group keeps up.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

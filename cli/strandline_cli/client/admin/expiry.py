@@ -5,8 +5,6 @@ timestamp, so the broker may accept an old record and delete it soon afterwards.
 `TopicExpiry`, so that it can reject them.
 """
 
-from __future__ import annotations
-
 import functools
 import time
 from typing import TYPE_CHECKING

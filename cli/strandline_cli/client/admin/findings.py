@@ -1,7 +1,5 @@
 """The result of a group's diagnosis, and the words that its messages share."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum

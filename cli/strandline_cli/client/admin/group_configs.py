@@ -5,8 +5,6 @@ many groups at once. They return the failures by group instead of raising them, 
 the other groups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -7,8 +7,6 @@ longest timeout that librdkafka accepts, and this module stops waiting earlier. 
 A client with such an abandoned request is *stalled*. A long-running program must close it before that timeout passes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from concurrent.futures import Future, wait
 from typing import TYPE_CHECKING, Any, Final

@@ -3,8 +3,6 @@
 `strandline groups describe` and the console show these facts whether or not they lead to a finding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

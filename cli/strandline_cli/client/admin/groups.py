@@ -15,8 +15,6 @@ Most requests go through librdkafka's admin client. Those that librdkafka lacks 
 `committed` reads the committed offsets.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import re

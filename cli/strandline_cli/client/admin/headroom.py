@@ -3,8 +3,6 @@
 The values only add to what a command shows, so a broker that does not report them in time is omitted from the result.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterable

@@ -9,8 +9,6 @@ requests therefore run in a background thread, and the caller waits for a limite
 slow, its number is None, which means unknown, and no exception is raised.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -16,8 +16,6 @@ Other brokers, such as Kafka's, keep no counts. A loss is then visible only whil
 start, and otherwise the counts are unknown.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence

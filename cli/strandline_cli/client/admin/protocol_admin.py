@@ -15,8 +15,6 @@ time. For such a request, pass `ProtocolAdmin.retrying` a function that finds th
 `ProtocolAdmin.send_once` and checks the response. Each retry then finds the broker again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

@@ -8,8 +8,6 @@ its own:
     {"user": None}                         each user without a quota of their own
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final

@@ -4,8 +4,6 @@ Each leader gets its own request, so a deletion can succeed in part. The request
 harmless, unless the topic was deleted and created again. Each attempt therefore checks the topic's id first.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Mapping

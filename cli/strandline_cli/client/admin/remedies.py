@@ -11,8 +11,6 @@ The first row that applies decides:
 | none of these | more consumers |
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from strandline_cli.client.admin.groups import Group, Member

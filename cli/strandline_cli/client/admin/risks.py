@@ -1,7 +1,5 @@
 """Requests the safeguards that a Cluster has given up from one of its brokers."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Sequence

@@ -8,8 +8,6 @@ dropped record as *exhausted* until a requeue has written it again.
 Commands use these functions through `all_groups`, which presents share groups and consumer groups in the same way.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection
 from functools import partial

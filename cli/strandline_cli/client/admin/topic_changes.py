@@ -1,7 +1,5 @@
 """Creates, changes and deletes topics through librdkafka. Each change returns a future for each topic's name."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any

@@ -7,8 +7,6 @@ The description should be useful even if brokers are down or the user lacks perm
 not raise if a request fails. It fills in a `ContentsReport` step by step, and records there why a part is missing.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field

@@ -8,8 +8,6 @@ Functions that take an `AdminClient` send their requests through librdkafka. Tho
 Strandline's own client, because librdkafka lacks the request.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections import Counter

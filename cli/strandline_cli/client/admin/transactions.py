@@ -11,8 +11,6 @@ There are therefore two ways to abort:
 - If a write hangs, `abort_write` ends it in its one partition.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Collection, Iterable, Mapping

@@ -8,8 +8,6 @@ librdkafka has these requests too, but confluent-kafka 2.16 crashes if DescribeU
 therefore go through Strandline's own client.
 """
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Reads and changes ACLs, and lists the users that have a password."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 

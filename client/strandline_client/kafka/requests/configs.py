@@ -1,7 +1,5 @@
 """Reads and changes the settings of topics, groups and brokers."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """Lists groups, and reads and changes the offsets of consumer groups and share groups."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple

@@ -7,8 +7,6 @@ A partition's offsets are available in two forms:
   If it is lower, the records in between were not deleted, but the broker cannot read them (see `reading.gaps`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Converts between the entries (*rows*) of partitions and the lists of topics in which Kafka nests them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The requests of a producer: InitProducerId and Produce."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 

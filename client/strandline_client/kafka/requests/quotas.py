@@ -1,7 +1,5 @@
 """Changes client quotas (KIP-546)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The Fetch request. Its batches are unverified, so features read through `reading.fetch` instead."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Creates topics, deletes their oldest records, and reads their sizes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 

@@ -15,8 +15,6 @@ For each type in the schema, a `_Plan` holds the rewritten schema, the type in t
 conversion function for the few types that still need one, such as decimals.
 """
 
-from __future__ import annotations
-
 import io
 import struct
 from collections import Counter

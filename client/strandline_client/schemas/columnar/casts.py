@@ -9,8 +9,6 @@ error with the path of the field:
 No array that is passed to this module may be a slice of a larger one.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple

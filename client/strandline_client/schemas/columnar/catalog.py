@@ -7,8 +7,6 @@ The catalog keeps every schema that it has found, and every id that the registry
 therefore decoded in the same way each time, even if the registry changes in the meantime.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -8,8 +8,6 @@ split into smaller ones, which are sent again, until that record is alone. Only 
 costs seconds, so the read fails if one column has too many.
 """
 
-from __future__ import annotations
-
 import contextlib
 import pickle
 import threading

@@ -1,7 +1,5 @@
 """Describes the differences between schemas that a merged column hides, so that a read can warn about them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

@@ -8,8 +8,6 @@ A renamed field keeps its original name in its Arrow metadata. If a user passes 
 read, `original_name` tells the JSON decoder to look for `ID` in the records, and not for `ID_1`.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from typing import Final

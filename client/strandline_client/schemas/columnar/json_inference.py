@@ -23,8 +23,6 @@ Types are also implied by `items` without `type`, `else`, `dependentSchemas`, th
 it. If the schemas expand to more than 10,000 fields, their deeper objects become JSON text too.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections import Counter

@@ -1,7 +1,5 @@
 """Resolves the `$ref` of a registered JSON Schema, within its own text and those of its references. No URL is fetched."""
 
-from __future__ import annotations
-
 import functools
 import json
 from typing import TYPE_CHECKING, Any, NamedTuple

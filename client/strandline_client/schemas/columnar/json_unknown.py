@@ -4,8 +4,6 @@ Arrow's parser can skip such fields, but does not report them. Once a producer h
 so the search must be fast. It visits only objects and arrays, and stops at the first unknown field.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any, Final

@@ -13,8 +13,6 @@ The number of passes thus does not depend on the number of bad rows. In the conv
 error messages, as in `.lines.*.sku`, and `misfits` receives the error of the current row.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator
 from decimal import Decimal

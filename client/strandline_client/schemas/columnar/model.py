@@ -13,8 +13,6 @@ Decoders work on parts of a column, such as the rows with one schema. `DecodedCo
 `DecodedColumn.interleave` put the results of those parts back in the original order.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ The work is proportional to the size of the data, whatever its content. So unlik
 in the caller's process, without the limits of the worker process.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

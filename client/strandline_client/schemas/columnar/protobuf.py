@@ -20,8 +20,6 @@ and its row has an error.
 A column has the messages that the sampled records use, or else the schema's first message.
 """
 
-from __future__ import annotations
-
 import functools
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator

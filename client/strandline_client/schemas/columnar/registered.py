@@ -10,8 +10,6 @@ The records of one topic may use many schemas, even of different formats, but a 
 A record with a schema that was not known in the first phase keeps the fields that fit the shape.
 """
 
-from __future__ import annotations
-
 import functools
 
 import pyarrow as pa

@@ -13,8 +13,6 @@ only caches between requests. So if it is stopped for exceeding a limit, a new w
 request.
 """
 
-from __future__ import annotations
-
 import functools
 import pickle
 from typing import Any, Protocol

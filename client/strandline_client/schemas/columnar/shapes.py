@@ -16,8 +16,6 @@ can hold, and lays the array out with `conform`. These functions treat the *root
 value, specially; `merge` explains why.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 from collections.abc import Callable, Iterable

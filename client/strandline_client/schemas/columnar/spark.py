@@ -1,7 +1,5 @@
 """The two types for which Spark rejects a whole Parquet file: a time of day, and a timestamp in nanoseconds."""
 
-from __future__ import annotations
-
 import pyarrow as pa
 
 from strandline_client.schemas.columnar import field_names, shapes

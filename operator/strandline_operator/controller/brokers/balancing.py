@@ -11,8 +11,6 @@ The functions here perform no I/O, and answer three questions:
 - Which overload can no plan cure, so that the user must be told? See `hot_partitions`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from typing import Final

@@ -36,8 +36,6 @@ hold time, because a throttled broker can look healthy without load.
 See docs/design/control-loop.md#slow-brokers.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple

@@ -20,8 +20,6 @@ without draining or restarting. That time begins once clients and peers can reac
 Among the elections, internal topics go first, then partitions without a leader, and then ISRs with dead members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from operator import itemgetter

@@ -45,8 +45,6 @@ A broker that responds with its incarnation is treated as follows:
   Lease.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple

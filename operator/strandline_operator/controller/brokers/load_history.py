@@ -16,8 +16,6 @@ Copying replicas and restarting brokers cause load too, so the window starts aga
 memory, so a new controller also waits for a whole window. Nothing here performs I/O or reads a clock.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace

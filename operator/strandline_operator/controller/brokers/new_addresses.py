@@ -22,8 +22,6 @@ The wait has these rules:
   report takes about 7 s, which is less than the default time for which brokers must be stable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 

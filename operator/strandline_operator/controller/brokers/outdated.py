@@ -5,8 +5,6 @@ controller makes only the writes that either remedy needs: elections for a rolli
 suspension that stops all brokers. The Leases decide, because an image's tag need not be a version.
 """
 
-from __future__ import annotations
-
 from strandline_cluster.formats import MIN_RELEASE
 from strandline_cluster.reports.reasons import Reason
 from strandline_cluster.reports.wording import name_brokers

@@ -33,8 +33,6 @@ A move must gain more load than its copy costs. New brokers first get their shar
 otherwise get all their load in a few replicas. A hot partition moves only for a drain or a rack.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence

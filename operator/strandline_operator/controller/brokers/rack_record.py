@@ -7,8 +7,6 @@ If a broker's rack was never recorded, balancing assumes that it could be any. A
 it starts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from strandline_cluster.model import CLUSTER_STATE

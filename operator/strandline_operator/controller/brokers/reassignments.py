@@ -22,8 +22,6 @@ last good copy of a record waits for its check or its repair (`wait_before_drop`
 A move that cannot start, or that waits for a dead broker, does not block the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import IntEnum
 from functools import cached_property

@@ -18,8 +18,6 @@ Moves delay producers, so a plan is paced in two ways. The moves start at interv
 occupies one of a limited number of *slots*.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Iterator, Mapping, Sequence

@@ -31,8 +31,6 @@ Some orders of events need rules of their own:
   that resource version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property

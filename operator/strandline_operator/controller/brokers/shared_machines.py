@@ -5,8 +5,6 @@ adds this problem to the Cluster's status. If there are enough machines, the mes
 says how to get another machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from strandline_cluster.partitions.transitions import target_of

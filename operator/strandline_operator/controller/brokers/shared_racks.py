@@ -4,8 +4,6 @@ A rack is usually a zone. If two of three replicas share one, its outage stops t
 Most regions have three zones, so a partition that spans three racks is not reported, even if it has more replicas.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 

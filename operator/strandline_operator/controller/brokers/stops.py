@@ -13,8 +13,6 @@ whose DNS fails. `Facts` has the time at which each of these waits began.
 A fault does not close the budget while a pod is unready and has no Lease, because Kubernetes then evicts only that pod.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto

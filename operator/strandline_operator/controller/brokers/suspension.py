@@ -21,8 +21,6 @@ any write since the flush. The StatefulSet has no pods in Stopping and Suspended
 A wake starts every broker that has a Lease or a replica, unless it is marked as `removing`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final

@@ -7,8 +7,6 @@ The controller calls `flush_status`, which does no I/O. The command calls `reque
 the store until the flush is complete or blocked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable, Mapping

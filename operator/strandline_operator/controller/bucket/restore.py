@@ -11,8 +11,6 @@ ClusterState:
 See docs/design/backup.md#restoring-from-the-manifest.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final

@@ -8,8 +8,6 @@ applying it would delete the records again. The retention is therefore not appli
 docs/design/backup.md#restoring-an-earlier-time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from strandline_cluster.bucket.restore_status import BootstrapSpec

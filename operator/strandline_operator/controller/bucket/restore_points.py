@@ -6,8 +6,6 @@ to which time a restore would return, or why there is no such point. See docs/de
 docs/design/backup.md#tails.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final
 

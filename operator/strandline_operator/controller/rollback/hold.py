@@ -22,8 +22,6 @@ The comparison follows these rules:
   from then on.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

@@ -15,8 +15,6 @@ The decision that creates a permitted action marks it with `actions.permit_durin
 writer of their own, which `user_hold` restricts.
 """
 
-from __future__ import annotations
-
 from strandline_cluster.model import CLUSTER_STATE, PARTITION_SET
 from strandline_operator.controller.actions import Action, Create, Delete, Patch
 

@@ -10,8 +10,6 @@ This memory ends with the process. `last_valid` and `client_users` keep evidence
 Users and for the users that Kafka clients created. See docs/design/cluster.md#lost-objects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

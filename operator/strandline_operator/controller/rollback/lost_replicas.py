@@ -5,8 +5,6 @@ status names an incident, which an administrator accepts on the Cluster. See
 docs/design/cluster.md#a-loss-belongs-to-one-log.
 """
 
-from __future__ import annotations
-
 import zlib
 
 from strandline_cluster.model import NO_LEADER, PartitionSet, PartitionState

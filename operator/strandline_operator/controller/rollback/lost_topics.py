@@ -28,8 +28,6 @@ controller therefore creates an internal topic only after every live broker has 
   namespace removes PartitionSets and Topics in any order.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass

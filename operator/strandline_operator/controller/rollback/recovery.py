@@ -29,8 +29,6 @@ that the newest view names, lets the brokers create PartitionSets and AccessRule
 deletes the restored Services of former listeners, because they would expose whichever listener has their port now.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from dataclasses import replace

@@ -10,8 +10,6 @@ A Topic that a Kafka client created has no manifest. The controller therefore *r
 once for each incident. The Topic is current from then on, so the client's later changes apply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final

@@ -12,8 +12,6 @@ revoke access during the hold, so the rule depends on what has happened to the U
 A restarted operator treats all Users as restored. A revocation that it missed is then reported as a difference.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import NamedTuple

@@ -5,8 +5,6 @@ Some facts, such as the sizes of topics, change too often to be written to the c
 which limits the time, the size and the number of their requests, so that a faulty broker cannot exhaust the operator.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ A Lease stops changing if its broker has died, but also if the broker cannot wri
 the two cases apart, because it does not involve the store. `brokers.liveness` draws the conclusions.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -12,8 +12,6 @@ a later time only if two sources have reached it, of which one is a broker's Lea
 See docs/design/cluster.md#clocks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 

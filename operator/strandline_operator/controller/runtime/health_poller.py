@@ -10,8 +10,6 @@ Each round requests one report from every live broker. A broker that does not re
 A new operator keeps the stored problems until it has heard from every broker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -15,8 +15,6 @@ new controller when it takes over. If a broker and the active operator fail toge
 same time instead of one after the other (docs/design/control-loop.md).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

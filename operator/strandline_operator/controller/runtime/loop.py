@@ -25,8 +25,6 @@ After 10 s of elections, the next pass also writes the Cluster's status. A pass 
 topics, so a test requires that each field of the `World` takes part in their selection, or is declared irrelevant to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import logging

@@ -5,8 +5,6 @@ result is a set of tasks: the Cluster's main controller, the controller of its U
 brokers over HTTP.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Awaitable, Callable, Coroutine

@@ -7,8 +7,6 @@ If the function raises a StoreError, it is retried with backoff and the status s
 retried too, and also becomes the object's `InternalError` condition.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Changes one slice of a large cluster every minute, so that brokers can test their watches (`views.watch_probe`)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -11,8 +11,6 @@ A running consumer would keep its position in the new topic after the replacemen
 empty topic, the coordinators of all groups must therefore report which groups have members on it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence

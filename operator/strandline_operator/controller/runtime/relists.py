@@ -10,8 +10,6 @@
 If a list fails, the method raises Unavailable and records nothing, so the next pass lists again.
 """
 
-from __future__ import annotations
-
 from strandline_cluster.lifecycle.recovery import is_store_older, recovery_of
 from strandline_cluster.model import CLUSTER, CLUSTER_STATE, PARTITION_SET, REBALANCE, TOPIC
 from strandline_cluster.stores.store import Unavailable

@@ -6,8 +6,6 @@ observation can change a decision, the method requests a pass. The pass copies t
 from which it decides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 from uuid import UUID

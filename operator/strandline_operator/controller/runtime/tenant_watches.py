@@ -8,8 +8,6 @@ Each namespace has its own *informer*, a cache that lists the objects once and t
 that is slow or unreadable therefore delays neither elections nor other tenants.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Collection, Iterator

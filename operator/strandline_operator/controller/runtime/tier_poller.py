@@ -8,8 +8,6 @@ A round skips a broker that does not respond in time. Its topics keep their prev
 look like data loss. The loads of such a round are not used at all.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -13,8 +13,6 @@ A simple controller passes its reconcile function to `run`. The Cluster's contro
 calls `wait`, `drain` and `finish` itself. Only `wait` makes the keys ready whose delays have ended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import logging

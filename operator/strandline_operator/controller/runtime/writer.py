@@ -11,8 +11,6 @@ the absence of an object, the writer therefore *confirms* that absence with a li
 During a hold, the writer also rejects destructive actions (see `rollback.hold_guard`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,8 +3,6 @@
 The messages contain no measured times, because every change of a message is another write to that API server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -12,8 +12,6 @@ Each change between good and bad causes an Event. Records stay safe on the volum
 becomes unready only when requests fail.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple

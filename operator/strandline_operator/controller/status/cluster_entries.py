@@ -1,7 +1,5 @@
 """Computes the Cluster's `status.problems`, from which its conditions are partly derived (see `health`). Pure."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from strandline_operator.controller.status import health

@@ -7,8 +7,6 @@ A problem's *effect* says what it means for the object's readiness and progress.
 A problem that waits for something outside Strandline has a deadline, after which it is `Stalled` instead of `Reconciling`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace

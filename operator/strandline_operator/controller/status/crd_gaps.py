@@ -6,8 +6,6 @@ installed ones do not. `missing_fields` compares the two schemas. `CrdGaps` desc
 and removes the missing fields from a status before the status is written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final

@@ -6,8 +6,6 @@ dropped field could make it upload unencrypted records or skip a restore. If the
 the controller creates no ClusterState for such a Cluster, so neither brokers nor a restore start.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from strandline_cluster.model import CLUSTER, Cluster

@@ -5,8 +5,6 @@ Cluster is `Stalled` instead of `Reconciling` (see `conditions.stall_time_ms`). 
 a condition or a pod stores, so it survives a restart of the operator. The module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any

@@ -5,8 +5,6 @@ that precedes its Cluster is therefore no failure. The wait depends only on the 
 namespace whether the Cluster exists.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

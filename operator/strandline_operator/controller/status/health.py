@@ -20,8 +20,6 @@ are derived from these entries:
 See docs/design/control-loop.md#status-from-outcomes.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

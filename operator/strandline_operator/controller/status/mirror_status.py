@@ -1,7 +1,5 @@
 """The status of a Mirror in `strandline dev`, which starts no copier. For Kubernetes, see `worker_status`."""
 
-from __future__ import annotations
-
 from strandline_cluster.model import Resource
 from strandline_cluster.reports.reasons import Reason
 from strandline_cluster.stores.store import ClusterStore

@@ -7,8 +7,6 @@ The Cluster's status needs the sum over all topics, but one run of the controlle
 `Tally` therefore keeps each topic's latest counts from one run to the next.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 

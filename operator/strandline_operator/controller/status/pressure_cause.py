@@ -4,8 +4,6 @@ Each broker reports what fills its volume. The bucket is named as the cause only
 wait for their upload, and some broker cannot use the bucket. That broker may be another one, because only leaders upload.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from strandline_cluster.model.storage_report import (

@@ -4,8 +4,6 @@ This module finds those that follow from the spec and the topics on every platfo
 as open listeners, because only the platform knows how the brokers run.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from enum import Enum

@@ -5,8 +5,6 @@ that the decisions pass in, those of the partitions (`partition_counts`), of the
 that brokers report (`health`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The status of a Table in `strandline dev`, which starts no writer. For Kubernetes, see `worker_status`."""
 
-from __future__ import annotations
-
 from strandline_cluster.model import Resource
 from strandline_cluster.reports.reasons import Reason
 from strandline_cluster.stores.store import ClusterStore

@@ -5,8 +5,6 @@ not report, the last known size stays, because a partial sum would look like dat
 topic does not change its status constantly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple

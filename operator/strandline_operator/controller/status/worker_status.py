@@ -6,8 +6,6 @@ or hangs. The operator therefore copies the phase and the findings from a report
 worker is running. Otherwise the phase is `Unknown`, or `Pending` if there has never been a report.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast
 

@@ -10,8 +10,6 @@ because Kafka's admin requests and `kubectl edit` change settings there, and `ku
 A kept setting may itself delete records that the author of the manifest expects to stay, so a condition reports it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -17,8 +17,6 @@ to a Topic's spec, except beside a `min.insync.replicas` above 1 that an earlier
 adds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 from uuid import UUID

@@ -10,8 +10,6 @@ the bytes that await their upload. All partitions of a topic are assumed to be e
 docs/design/control-loop.md#the-retention-grace-period.
 """
 
-from __future__ import annotations
-
 from typing import Final
 from uuid import UUID
 

@@ -16,8 +16,6 @@ records, so `lost_topics` reports the loss, and no empty topic is created. The s
 controller also waits for the brokers' next reports before it creates a topic.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field

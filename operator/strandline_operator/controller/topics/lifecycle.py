@@ -19,8 +19,6 @@ keeps the finalizer until its deletion policy has been applied.
 `purges` decides on the last step, which needs no Topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from uuid import UUID

@@ -15,8 +15,6 @@ After the wait, a consistent list confirms that there is no heir, because a watc
 DeleteTopics, which neither waits nor has an heir.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

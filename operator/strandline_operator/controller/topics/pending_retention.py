@@ -21,8 +21,6 @@ The settings that apply during the wait, taken together, delete nothing earlier.
 delays a retention that only the new policy makes harmless. A Topic that is not listed removes no deadline.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple

@@ -13,8 +13,6 @@ until it has purged two partitions for each new one. Rejecting the creation inst
 delete many topics for a whole grace period. A topic is not purged while a Topic is about to undelete it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from uuid import UUID

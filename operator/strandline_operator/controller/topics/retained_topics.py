@@ -3,8 +3,6 @@
 A Topic that is deleted with `deletionPolicy: Retain` leaves such a topic. Clients can still use it, and it takes space.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

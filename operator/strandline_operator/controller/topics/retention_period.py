@@ -9,8 +9,6 @@ An *approval* is an annotation with which an administrator skips a wait. This mo
 they have been used. See docs/design/control-loop.md#the-retention-grace-period.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 

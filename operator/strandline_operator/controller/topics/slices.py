@@ -7,8 +7,6 @@ pass itself, so every topic would choose the same brokers and claim the same fre
 therefore share one `Placer`, which counts what has been handed out so far.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence

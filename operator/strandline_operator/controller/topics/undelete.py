@@ -15,8 +15,6 @@ deletion, so the replaced topic can itself be undeleted for a day.
 The replacement also waits while groups have members on the new topic, because these would keep their positions in it.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterator
 from typing import Final

@@ -5,8 +5,6 @@ users controller adds it to the declared Users, so its password is generated, st
 Its client settings are in the Secret `<cluster>-admin`, and the Cluster's status reports its problems.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from strandline_cluster.model import Cluster, User

@@ -9,8 +9,6 @@ the list with the Secret. The Cluster reports `AccessLost` until the users exist
 the loss. See docs/design/cluster.md#lost-objects.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping

@@ -15,8 +15,6 @@ Users of tenants and of the namespaces in `allowedNamespaces` may belong to the 
 stay in their namespaces, and what brokers need is stored in the Cluster's namespace.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

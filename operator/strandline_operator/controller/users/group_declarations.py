@@ -21,8 +21,6 @@ Other modules handle a stored declaration as follows:
   regular pass.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

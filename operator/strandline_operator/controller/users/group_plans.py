@@ -11,8 +11,6 @@ Moving a group from one User to another takes two writes. Between them, a group 
 topic and would drop failed records. The old declaration therefore stays stored until the new one is stored.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace

@@ -12,8 +12,6 @@ A tenant may be able to write the User's status, so that copy applies only withi
 `limits.users`.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from strandline_cluster.access import acl, tenancy

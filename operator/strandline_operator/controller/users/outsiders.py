@@ -8,8 +8,6 @@ A rejected Topic loses its finalizer at once, without any change to its records,
 its namespace.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from strandline_cluster.access.tenancy import Labels, is_requested, obstacle_of, recorded_tenants

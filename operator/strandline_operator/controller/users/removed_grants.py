@@ -14,8 +14,6 @@ A placeholder replaces each revoked rule, because `allowEveryoneIfNoAclFound` wo
 During a hold, only an edit of the User revokes a rule in this way, because its spec may come from a backup.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_address

@@ -11,8 +11,6 @@ generated password has no heir, because that password is deleted with the User.
 Revocations wait at most half a second for that handover.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple

@@ -7,8 +7,6 @@ outside the Cluster's namespace.
 The module does no I/O. Its functions return writes, problems and status fields to the controller.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Any

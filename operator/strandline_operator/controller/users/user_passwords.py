@@ -15,8 +15,6 @@ A copy records its source. If the User stops naming a source, the copy's passwor
 still supplies it. Otherwise the source may have been deleted to revoke the password, so the User gets a new one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

@@ -40,8 +40,6 @@ oldest gets it. A User counts as deleted only if the snapshot that lacks it cont
 that arrives later does not complete an earlier snapshot.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 from collections import Counter

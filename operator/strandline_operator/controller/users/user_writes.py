@@ -20,8 +20,6 @@ store is current, but the User objects may still be old, so a `UserHold` restric
 No function here raises because of the store. A failed request becomes a problem of the Users that it concerns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """The controller and the resource loop of one Cluster, with an API server in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

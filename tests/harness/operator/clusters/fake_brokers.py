@@ -1,7 +1,5 @@
 """The kubelets and the brokers of `FakeKubernetes`. The brokers hold Leases and join ISRs, but store no records."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Callable

@@ -4,8 +4,6 @@
 the scheduler with the rules of production.yaml: each broker needs its own node, and its volume stays in one zone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import orjson

@@ -1,7 +1,5 @@
 """Ordinary events in a production Cluster, and the scenario in which two of them overlap."""
 
-from __future__ import annotations
-
 import itertools
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A builder for broker Pods."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from strandline_cluster.model import Object

@@ -4,8 +4,6 @@ The stage judges every stop of a broker and every change of replicas by what is 
 operator's rules. A broken rule raises `Violation` in the scenario.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine

@@ -4,8 +4,6 @@ The checks share no code with the operator. They evaluate the stored objects for
 authentication from the spec that its template was written for.
 """
 
-from __future__ import annotations
-
 import copy
 import ipaddress
 import json

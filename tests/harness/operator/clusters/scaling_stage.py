@@ -4,8 +4,6 @@ Kubernetes and the brokers are fakes: pods follow the StatefulSet, leaders add f
 that are leaving retire.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -1,7 +1,5 @@
 """Builds complete Clusters from the few spec fields that a test is about."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

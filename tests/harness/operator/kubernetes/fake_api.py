@@ -1,7 +1,5 @@
 """An in-memory API server that implements the calls of the operator's client and records writes."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import itertools

@@ -1,7 +1,5 @@
 """The clusters whose Kubernetes objects are recorded in golden files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -3,8 +3,6 @@
 The topic has one empty partition. The program fails if a move stalls, or continues at a wrong offset.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """Prints the value of every record, until it is killed: LIBRARY BOOTSTRAP TOPIC."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

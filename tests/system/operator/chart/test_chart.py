@@ -1,7 +1,5 @@
 """The rendered Helm chart. Without `helm` in PATH or $KUBE_ASSETS, only the generated manifests are checked."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A restore writes only valid objects, resumes after interruptions, and never modifies the source prefix."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

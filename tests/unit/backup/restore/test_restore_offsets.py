@@ -1,7 +1,5 @@
 """Restored offsets never exceed the restored log end, and exist only for restored topics."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from uuid import UUID

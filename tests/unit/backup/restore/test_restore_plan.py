@@ -1,7 +1,5 @@
 """The objects, manifests and epochs in a restore plan, and the problems that block it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from uuid import UUID

@@ -1,7 +1,5 @@
 """A restore creates partitions that are leaderless and recovering, with epochs above all those in the bucket."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace

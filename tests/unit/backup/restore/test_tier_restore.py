@@ -1,7 +1,5 @@
 """`strandline tier restore` into a data directory of `strandline dev`: its results, its errors, and resuming it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """AlterConfigs and IncrementalAlterConfigs: where changes are stored, and the errors for invalid changes."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

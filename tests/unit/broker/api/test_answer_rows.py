@@ -1,7 +1,5 @@
 """Responses with one row per requested resource have no duplicate rows and a limited size."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A client cannot assign a replica to a broker that is leaving, cordoned, drained or removed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

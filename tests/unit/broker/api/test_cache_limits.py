@@ -1,7 +1,5 @@
 """A client cannot make a broker keep the names that the client makes up."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import tracemalloc

@@ -1,7 +1,5 @@
 """Quotas that Kafka's tools set and show (KIP-546)."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """CreatePartitions."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """DescribeConfigs and DescribeCluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """DescribeLogDirs, AlterReplicaLogDirs, DescribeProducers and ListConfigResources."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Slow admin requests wait on their connections once several megabytes of them are in flight."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """ElectLeaders, AlterPartitionReassignments and ListPartitionReassignments."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """`read_committed` fetches: their upper offset, the events that wake them, and the aborted transactions that they list."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from tests.harness.api.remote_fetch import MAX_WAIT_MS, NOW_MS, Broker, Consumer, Waiter, scenario

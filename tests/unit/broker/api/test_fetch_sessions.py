@@ -1,7 +1,5 @@
 """Incremental fetch sessions as KIP-227 describes them."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any

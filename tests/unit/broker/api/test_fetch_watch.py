@@ -1,7 +1,5 @@
 """An incremental consumer fetch reads only the partitions that have changed, and misses no change."""
 
-from __future__ import annotations
-
 from tests.harness.api.remote_fetch import MAX_WAIT_MS, NOW_MS, Broker, Consumer, Waiter
 
 from strandline_broker.api.fetch_watch import FULL_SCAN_INTERVAL_S

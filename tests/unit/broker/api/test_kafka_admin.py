@@ -1,7 +1,5 @@
 """`Cluster.spec.kafkaAdmin` also restricts the administration of resources other than topics."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Which replicas are reported to clients as offline."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.api.support import led
 

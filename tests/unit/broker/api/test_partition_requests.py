@@ -1,7 +1,5 @@
 """OffsetForLeaderEpoch, DeleteRecords and InitProducerId."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from typing import Any

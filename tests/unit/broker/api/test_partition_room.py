@@ -1,7 +1,5 @@
 """The partition limit for topics that clients create, and automatic topic creation."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Produce with deep validation. Large batches are validated on a thread and stay in order."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from types import SimpleNamespace

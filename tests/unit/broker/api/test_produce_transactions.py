@@ -1,7 +1,5 @@
 """Transactional Produce: which requests wait for the coordinator, and the errors that clients receive."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from types import SimpleNamespace

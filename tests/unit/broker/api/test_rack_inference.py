@@ -1,7 +1,5 @@
 """The clients whose racks are inferred, and the limit on remembered pauses."""
 
-from __future__ import annotations
-
 import pytest
 
 from strandline_broker.api import rack_inference

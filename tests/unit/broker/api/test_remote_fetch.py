@@ -1,7 +1,5 @@
 """Consumer fetches of records that are only in the bucket, including during a bucket outage."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

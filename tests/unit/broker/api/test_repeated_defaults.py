@@ -1,7 +1,5 @@
 """A client can write back every setting that DescribeConfigs reports as writable, and no value changes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

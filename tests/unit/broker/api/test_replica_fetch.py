@@ -1,7 +1,5 @@
 """Replica fetches at the leader: the contents and timing of responses, and which partitions are examined."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """SCRAM credentials that Kafka clients manage (KIP-554)."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Admin requests that overlap, or that reach a broker whose view differs from the store."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

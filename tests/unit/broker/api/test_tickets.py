@@ -1,7 +1,5 @@
 """A ticket gets at most one response, and retains nothing after its connection closes."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import weakref

@@ -1,7 +1,5 @@
 """A leader reports a tiered partition's log start offset, uploaded range and starting point to its followers."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from tests.harness.api.replica_fetch import Follower, Leader, settled

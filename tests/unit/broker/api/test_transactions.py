@@ -1,7 +1,5 @@
 """Requests about transactions, through codec and handler, to a shard whose records are committed at once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from datetime import timedelta

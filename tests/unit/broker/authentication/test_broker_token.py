@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from strandline_broker.authentication.inter_broker import MAX_TOKEN_CHARACTERS, TokenError, parse_token

@@ -1,7 +1,5 @@
 """The limits of the client history, and its file."""
 
-from __future__ import annotations
-
 import pytest
 
 from strandline_broker.clients import file, history

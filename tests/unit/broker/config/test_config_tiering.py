@@ -1,7 +1,5 @@
 """The keys of tiered storage, and the bucket that they name."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

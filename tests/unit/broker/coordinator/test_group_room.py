@@ -1,7 +1,5 @@
 """At the broker's limits for groups, existing groups keep working and new groups get an explanatory error."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

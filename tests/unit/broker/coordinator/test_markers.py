@@ -1,7 +1,5 @@
 """Sending transaction markers to partition leaders and queries to other coordinators, over scripted connections."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Snapshots of committed offsets in the bucket: their timing, contents and names, and failed uploads."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """The coordinator of a recovering partition serves requests only after it has loaded the offsets from the bucket."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from pathlib import Path

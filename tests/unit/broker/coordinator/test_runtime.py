@@ -1,7 +1,5 @@
 """The runtime over a real log and partition, with a scripted shard."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

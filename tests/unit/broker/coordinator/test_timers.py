@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import logging
 from collections.abc import Hashable
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Every body that a shard hands out can be encoded in every version of its API."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

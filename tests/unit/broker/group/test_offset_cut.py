@@ -1,7 +1,5 @@
 """A cut of an offset table is a point-in-time snapshot, even with concurrent writes."""
 
-from __future__ import annotations
-
 import random
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The offset store: replayed transactions, write order, and incremental expiry."""
 
-from __future__ import annotations
-
 import gc
 import random
 from uuid import UUID

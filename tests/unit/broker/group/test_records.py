@@ -1,7 +1,5 @@
 """Records against bytes that Apache Kafka 4.2's own classes wrote (`data/records.txt`: name, key, value in hex)."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Offsets that a producer commits for its consumer group within a transaction (KIP-447)."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A producer snapshot that survives a power loss must not hide the aborted transactions before it."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 from tests.harness.log.support import NOW_MS, FailingDisk, OpenLog, append, make_batch, offsets, read_all
 

@@ -1,7 +1,5 @@
 """The stored append times: limits, damage, and `segment.ms` across restarts."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.log.cleaner_support import keyed
 from tests.harness.log.support import NOW_MS

@@ -1,7 +1,5 @@
 """No lost, damaged or old small file raises a log's start offsets or drops a hold."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import copy

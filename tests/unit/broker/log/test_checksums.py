@@ -1,7 +1,5 @@
 """The checksum of small files, and the cross-checks of files that earlier versions wrote without one."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

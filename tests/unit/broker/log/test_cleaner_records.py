@@ -1,7 +1,5 @@
 """The cleaner's inner loop against the plain record codec."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The rules of compaction: cleanable ranges, retention of tombstones and producer state, and segment merging."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The cleaner in a broker: the choice of the next log, failure handling, and the worker process."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A log is read, changed, closed or failed between any two steps of a cleaning."""
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Callable

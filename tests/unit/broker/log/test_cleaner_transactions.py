@@ -1,7 +1,5 @@
 """Compaction removes aborted records, applies committed ones, and keeps markers longer than their transactions' records."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The record of what compaction removed: it is durable first, limits removal, and covers logs of earlier versions."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from uuid import UUID

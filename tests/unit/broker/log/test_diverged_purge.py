@@ -1,7 +1,5 @@
 """A purge removes the `-diverged` directories of its topic, even if it is interrupted."""
 
-from __future__ import annotations
-
 from unittest import mock
 from uuid import UUID
 

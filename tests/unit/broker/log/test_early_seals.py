@@ -1,7 +1,5 @@
 """Which of a broker's coordinators' logs are sealed before their segments are full."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """An index whose write has failed is never trusted later, because retention and lookups would use a wrong timestamp."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The queue of a log's file changes."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

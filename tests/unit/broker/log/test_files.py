@@ -1,7 +1,5 @@
 """The number of open files with thousands of partitions, and running out of file descriptors."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Opening a log never cuts or skips records because of one flipped bit."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.log.support import NOW_MS, append, make_batch
 from tests.virtual.sim_disk import SimDisk

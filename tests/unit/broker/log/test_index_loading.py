@@ -1,7 +1,5 @@
 """The first use of a segment's indexes. This uses a plain disk, so that it also runs in the compiled form."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.harness.log.support import NOW_MS, append, make_batch

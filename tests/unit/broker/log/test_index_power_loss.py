@@ -1,7 +1,5 @@
 """An index that recovery has rebuilt must be durable before a later start trusts it."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

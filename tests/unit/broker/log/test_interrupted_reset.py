@@ -1,7 +1,5 @@
 """A log that starts over has, after any crash, either its complete new history or no leader epochs."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

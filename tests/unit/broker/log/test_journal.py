@@ -1,7 +1,5 @@
 """What the journal costs, its limits, and what a start makes of a ring or token that a crash cannot explain."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -3,8 +3,6 @@
 The second half breaks one rule of the journal at a time, and requires the search to notice.
 """
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """Loads are limited and take turns, and a connection waits for records that were evicted after their fetch."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from functools import partial

@@ -1,7 +1,5 @@
 """The evidence of a lost log survives every crash, and an interrupted rename is no such evidence."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

@@ -1,7 +1,5 @@
 """Markers of `__consumer_offsets` expire soon after their transaction's records, and no earlier."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

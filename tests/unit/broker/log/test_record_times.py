@@ -1,7 +1,5 @@
 """Stored batches whose headers lack their largest timestamp expire by their records, and never while that is unknown."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Rolls are spread over time, and each one causes little work."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

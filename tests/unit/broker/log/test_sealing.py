@@ -1,7 +1,5 @@
 """What tiering can free of a log with a hold or an open transaction."""
 
-from __future__ import annotations
-
 from tests.harness.log.support import NOW_MS, make_batch
 from tests.virtual.sim_disk import SimDisk
 

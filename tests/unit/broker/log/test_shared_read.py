@@ -1,7 +1,5 @@
 """Readers at the end of a log share one read of the file, which never outlives the bytes that it has read."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.log.support import NOW_MS, append, make_batch
 

@@ -1,7 +1,5 @@
 """A tiered log: its local and overall start offsets, retention, and restarting after the uploaded range."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -1,7 +1,5 @@
 """A log tracks open and aborted transactions, and recovers both after restarts and truncations."""
 
-from __future__ import annotations
-
 import random
 import struct
 

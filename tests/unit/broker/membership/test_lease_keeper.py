@@ -1,7 +1,5 @@
 """A broker renews its Lease, and detects when another process has taken it over."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Sequence

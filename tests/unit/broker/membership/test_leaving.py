@@ -1,7 +1,5 @@
 """Which brokers may receive replicas, and when a leaving broker may retire."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """A broker measures the busy time of its event loop, and divides it among its replicas."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from uuid import UUID

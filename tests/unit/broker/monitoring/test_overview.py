@@ -1,7 +1,5 @@
 """The page at `/` and its data."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

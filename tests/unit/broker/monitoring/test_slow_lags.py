@@ -1,7 +1,5 @@
 """A scrape and the overview respond in time, however long the lag of many groups takes to compute."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The tiered storage state that a broker reports in /v1/partitions and in its metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """The buffer pool: size classes, the wait queue, and buffer reuse."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

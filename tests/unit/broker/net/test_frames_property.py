@@ -1,7 +1,5 @@
 """However a byte stream is cut, the handler sees the same frames."""
 
-from __future__ import annotations
-
 import itertools
 import struct
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """The read sizes of the inbox, which limit memory use and avoid copies."""
 
-from __future__ import annotations
-
 from typing import cast
 from unittest.mock import Mock
 

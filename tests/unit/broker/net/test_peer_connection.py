@@ -1,7 +1,5 @@
 """A peer connection over a stream whose bytes the test delivers by hand."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Callable, Coroutine, Sequence

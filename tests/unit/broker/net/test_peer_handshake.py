@@ -1,7 +1,5 @@
 """The TLS handshake of a connection to another broker."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock, Mock
 

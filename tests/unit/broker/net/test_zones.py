@@ -1,7 +1,5 @@
 """The setting `rack_subnets`, and the racks of addresses."""
 
-from __future__ import annotations
-
 import pytest
 
 from strandline_broker.config.broker import parse_setting

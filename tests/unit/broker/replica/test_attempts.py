@@ -1,7 +1,5 @@
 """The on-disk record of ISR changes whose outcome is unknown."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

@@ -1,7 +1,5 @@
 """When a leader sends a plain response although the follower accepts a compressed one."""
 
-from __future__ import annotations
-
 import errno
 import random
 from types import SimpleNamespace

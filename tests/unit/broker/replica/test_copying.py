@@ -1,7 +1,5 @@
 """The pacing of replica catch-up, on virtual time with modelled producers and disks."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from types import SimpleNamespace

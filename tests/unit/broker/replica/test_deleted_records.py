@@ -1,7 +1,5 @@
 """DeleteRecords completes once every in-sync replica has the new log start offset, which followers learn immediately."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

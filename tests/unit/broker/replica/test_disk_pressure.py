@@ -1,7 +1,5 @@
 """When a filling disk throttles or rejects producers, at what rate, and when that ends."""
 
-from __future__ import annotations
-
 import pytest
 
 from strandline_broker.replica.disk_pressure import (

@@ -1,7 +1,5 @@
 """A follower's fetcher against a scripted leader: appending, waiting for syncs, truncating, backing off."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """The contents of each request in a follower's incremental fetch session."""
 
-from __future__ import annotations
-
 from strandline_broker.replica.follower_session import FollowerSession
 
 A, B = bytes(15) + b"a", bytes(15) + b"b"

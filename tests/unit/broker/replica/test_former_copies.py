@@ -1,7 +1,5 @@
 """When the copy of a reassigned partition is deleted, and which replica leads after a store backup is restored."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """When a leader writes ISR changes to the store, and what it assumes while their outcome is unknown."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine, Iterator

@@ -1,7 +1,5 @@
 """A leader removes a stopping follower from the ISR, with a real store and view."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The leader's bookkeeping: the high watermark, which followers may join the ISR, and which are lagging."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.harness.replica.support import state_of

@@ -1,7 +1,5 @@
 """Local retention deletes uploaded segments incrementally, once they are released and exceed the size or age limit."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Which failed logs are reopened, and which force the process to exit."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A transaction stays open for readers until its marker is replicated."""
 
-from __future__ import annotations
-
 import random
 
 from tests.harness.histories.transactions import World

@@ -1,7 +1,5 @@
 """After a leader change or a rejected batch, a sequence gap gets an error that makes clients retry in order."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.replica.support import lead_alone, state_of
 from tests.virtual.sim_disk import SimDisk

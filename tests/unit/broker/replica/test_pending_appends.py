@@ -1,7 +1,5 @@
 """Appends that await acknowledgement: which ones fail on each event, and with which error."""
 
-from __future__ import annotations
-
 from strandline_broker.replica.partition import PendingAppends
 from strandline_protocol.errors import ErrorCode
 from strandline_protocol.produce import ProduceResult, new_result

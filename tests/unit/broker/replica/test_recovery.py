@@ -1,7 +1,5 @@
 """The leader of a recovering partition: its restrictions until recovery ends, and how it resets its log."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

@@ -1,7 +1,5 @@
 """A follower that left the ISR must fetch again before it rejoins, because it may be dead."""
 
-from __future__ import annotations
-
 import itertools
 
 from tests.harness.replica.support import state_of

@@ -1,7 +1,5 @@
 """A leader that resumes its epoch immediately counts the replicas that it may have added to the ISR before it stopped."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

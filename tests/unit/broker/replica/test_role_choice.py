@@ -1,7 +1,5 @@
 """Enumerates the choice of a replica's role."""
 
-from __future__ import annotations
-
 from itertools import product
 
 from strandline_broker.replica.roles import Role, RoleFacts, choose_role

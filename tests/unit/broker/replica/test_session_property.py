@@ -4,8 +4,6 @@ A session sends each value only once. A value that one end ignores or forgets is
 it again. The leader's periodic full scan is turned off, because it would hide some of those losses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -1,7 +1,5 @@
 """Which segments a broker offloads when it has too many small ones, or too few inodes."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.replica.tiered_support import NOW_MS, LoopClock, append, led
 from tests.virtual.virtual_time import virtually

@@ -1,7 +1,5 @@
 """A broker applies its roles while the cluster state keeps changing."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import Counter

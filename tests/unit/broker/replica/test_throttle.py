@@ -1,7 +1,5 @@
 """Replication throttles, on virtual time."""
 
-from __future__ import annotations
-
 import pytest
 
 from strandline_broker.replica.throttle import (

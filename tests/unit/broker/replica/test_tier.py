@@ -1,7 +1,5 @@
 """A tiered partition at its leader: the state that it reports, and lookups and the log start offset across both tiers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A follower of a tiered partition: what it may delete, and where it begins."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

@@ -1,7 +1,5 @@
 """Which partitions are tiered."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """When hanging transactions are detected, and where they are reported."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from tests.harness.replica.tiered_support import KEYS, NOW_MS, led

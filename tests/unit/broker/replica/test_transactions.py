@@ -1,7 +1,5 @@
 """The last stable offset of a partition: it waits for committed markers, and never falls."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

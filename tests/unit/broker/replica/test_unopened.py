@@ -1,7 +1,5 @@
 """Logs that fail to open at startup are retried, and checked for lost records once they open."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from uuid import UUID

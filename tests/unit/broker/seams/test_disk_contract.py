@@ -1,7 +1,5 @@
 """One contract for every `Disk`: what runs on the local file system runs unchanged on the simulated one."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The broker's event loop behaves like asyncio's own. No test waits: every event is ready before the loop runs."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

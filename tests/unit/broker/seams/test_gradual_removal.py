@@ -1,7 +1,5 @@
 """A large file is freed in paced steps, and only if no reader can notice."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket

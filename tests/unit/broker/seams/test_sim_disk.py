@@ -1,7 +1,5 @@
 """The simulated disk can lose everything that the disk contract allows, and nothing else."""
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The calls that not every system has, and their fallbacks."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

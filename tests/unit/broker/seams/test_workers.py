@@ -1,7 +1,5 @@
 """The thread pool without futures."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """ACL decisions: Kafka's named cases, and random cases against a model that scans every ACL."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tokens from Kubernetes, Keycloak and other issuers, and tokens that must be rejected."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

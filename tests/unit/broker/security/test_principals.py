@@ -1,7 +1,5 @@
 """Certificate principals equal Java's, and rules match them in either spelling."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Which quota applies to a client, and the resulting throttle time."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

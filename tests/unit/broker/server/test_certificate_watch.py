@@ -1,7 +1,5 @@
 """Brokers report the expiry of the certificates that they use."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Disk usage is sampled and reported."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

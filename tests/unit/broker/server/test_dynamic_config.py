@@ -1,7 +1,5 @@
 """The dynamic settings that a running broker applies, and its description of its log directory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

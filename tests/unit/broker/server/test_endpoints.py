@@ -1,7 +1,5 @@
 """The authentication of each listener, and the endpoints that a broker announces when its placement changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The tables of error codes and close reasons are complete, and only failures that last become problems."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """A broker's recent busy share and sync time."""
 
-from __future__ import annotations
-
 import json
 
 from strandline_broker.monitoring.overview import Share

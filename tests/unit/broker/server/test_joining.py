@@ -1,7 +1,5 @@
 """How long a starting broker waits for the store, its Lease and its own warm-up."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

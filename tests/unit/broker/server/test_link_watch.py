@@ -1,7 +1,5 @@
 """A running broker that cannot be reached for transactions and share groups becomes a problem, and a restart does not."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A late probe is repeated, and the first response counts."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import chain, repeat
 

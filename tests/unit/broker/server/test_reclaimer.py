@@ -1,7 +1,5 @@
 """The memory that purged topics leave behind is freed, but not with a full collection for every purge."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

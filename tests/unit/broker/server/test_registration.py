@@ -1,7 +1,5 @@
 """The contents of a broker's Lease, the timeout of its final update, and fencing by a successor."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine

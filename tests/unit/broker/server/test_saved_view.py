@@ -1,7 +1,5 @@
 """The cluster state on a broker's volume. Changes are appended, and older versions never act on stale state."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import UUID
 

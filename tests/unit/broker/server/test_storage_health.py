@@ -1,7 +1,5 @@
 """When a disk that failed a write is considered healthy again, and how it is reported meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable, Coroutine

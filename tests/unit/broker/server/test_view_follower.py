@@ -1,7 +1,5 @@
 """When a broker applies the roles in its view, and what it still does while it cannot save the view to disk."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable, Coroutine

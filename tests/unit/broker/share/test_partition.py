@@ -1,7 +1,5 @@
 """The range state machine of a share partition behaves like a naive model that tracks each record."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

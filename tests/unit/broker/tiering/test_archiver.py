@@ -1,7 +1,5 @@
 """The archiver of one epoch: a partition, a bucket, and the protocol between them. Time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import patch
 from uuid import UUID

@@ -1,7 +1,5 @@
 """A backup from before a merge repairs the merged object, as far as it has the records (docs/design/tiering.md#merges)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Reading records from a bucket by offset and by timestamp, including corrupt and missing objects."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The bucket health that a broker reports in its Lease, and when it changes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

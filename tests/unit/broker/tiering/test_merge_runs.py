@@ -1,7 +1,5 @@
 """Which entries are merged, and when."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

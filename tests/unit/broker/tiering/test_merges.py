@@ -1,7 +1,5 @@
 """Merges of small objects keep every record readable, whatever happens meanwhile (docs/design/tiering.md#merges)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

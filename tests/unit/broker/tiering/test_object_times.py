@@ -1,7 +1,5 @@
 """The times of pages and lost objects whose names have no time."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

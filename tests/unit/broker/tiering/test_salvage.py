@@ -3,8 +3,6 @@
 See docs/design/tiering.md#merges.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The periodic tiering tasks of a broker: sealing by age, retention and scrubs."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine

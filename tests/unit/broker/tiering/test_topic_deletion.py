@@ -3,8 +3,6 @@
 The controller's steps are its real pure transitions. Each broker is a recorder and a sweeper on a shared bucket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Which broker writes each topic manifest, with what contents, and when."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Which broker sweeps purged topics from the bucket, and on what schedule."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Transactions in the bucket: uploaded when decided, read back, and ended where their markers are lost."""
 
-from __future__ import annotations
-
 import asyncio
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """An upload leaves the CPU and the GIL to producers."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace

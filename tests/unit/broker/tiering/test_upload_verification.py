@@ -1,7 +1,5 @@
 """Damage on the volume, in transit and in uploaded indexes, and the cost of an upload backlog."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Segment uploads: the contents of the objects, the concurrency limit and the rate limit."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any

@@ -1,7 +1,5 @@
 """The transaction coordinator's responses to its clients, step by step."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.txn.support import FIRST_MS, A, B, Driver
 

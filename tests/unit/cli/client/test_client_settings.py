@@ -1,7 +1,5 @@
 """`--properties` reads the files of Java clients. Java wrote the expected results and the stores in data/java."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

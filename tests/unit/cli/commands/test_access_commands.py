@@ -1,7 +1,5 @@
 """`strandline acls` and `quotas` read their options as people type them, and reject ambiguous ones."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

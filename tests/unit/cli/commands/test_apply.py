@@ -1,7 +1,5 @@
 """`strandline apply` over several sources, into a store that no supervisor uses."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

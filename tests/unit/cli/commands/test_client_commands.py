@@ -1,7 +1,5 @@
 """Input parsing of the record commands: lines, positions, properties, and the syntax of similar tools."""
 
-from __future__ import annotations
-
 import io
 import shlex
 from concurrent.futures import Future

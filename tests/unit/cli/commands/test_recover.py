@@ -1,7 +1,5 @@
 """`strandline recover` sets only the annotations that the status asks for."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 from tests.harness.operator.stored_cluster import StoredCluster

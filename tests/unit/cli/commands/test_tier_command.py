@@ -1,7 +1,5 @@
 """`strandline tier ls`, `verify` and `scrub` on a directory, as a person runs them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The console's filters on text and on fields."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st

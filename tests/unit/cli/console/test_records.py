@@ -1,7 +1,5 @@
 """Paging through a topic returns every match once and in order, whatever the gaps, filters and time limits."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import deque

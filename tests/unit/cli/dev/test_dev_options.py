@@ -1,7 +1,5 @@
 """How `strandline dev` turns its options and its data directory into broker settings."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """A directory of manifests: which objects are applied, which are pruned, and which must never be pruned."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`strandline dev` stops the brokers that a killed supervisor has left running."""
 
-from __future__ import annotations
-
 import os
 import signal
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Trials and searches against a simulated cluster, on virtual time."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """What `topics`, `describe` and `status` show of partitions and brokers."""
 
-from __future__ import annotations
-
 import io
 import time
 from dataclasses import replace

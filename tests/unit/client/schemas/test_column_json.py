@@ -1,7 +1,5 @@
 """A column of JSON keeps every value exactly, or has an error in that value's row."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, date, datetime
 from decimal import Decimal

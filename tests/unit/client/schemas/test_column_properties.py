@@ -4,8 +4,6 @@ A good row must have the value that the generator chose. A damaged row may still
 that it has in a column of its own.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import struct

@@ -1,7 +1,5 @@
 """Avro and Protobuf columns: their types across versions, their traps, and the failures of a registry."""
 
-from __future__ import annotations
-
 import io
 import json
 from decimal import Decimal

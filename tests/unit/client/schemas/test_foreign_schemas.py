@@ -1,7 +1,5 @@
 """Schemas that our libraries would reject, and values that they would change."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The three formats convert between JSON and their encodings without changing a value, and reject what does not fit."""
 
-from __future__ import annotations
-
 import io
 import json
 from datetime import UTC, datetime

@@ -3,8 +3,6 @@
 `tests/kubernetes/test_cel_rules.py` runs the same cases on an API server.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The CRDs' validation rules for topic settings agree with the broker's table of settings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

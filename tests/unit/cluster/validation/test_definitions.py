@@ -1,7 +1,5 @@
 """The CRDs are structural, described, cheap where they must be, and fit the objects that the code writes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path

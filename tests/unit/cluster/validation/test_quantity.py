@@ -1,7 +1,5 @@
 """Durations and times in manifests."""
 
-from __future__ import annotations
-
 import pytest
 
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms, parse_time_ms

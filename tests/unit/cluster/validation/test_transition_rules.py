@@ -1,7 +1,5 @@
 """Kubernetes runs a rule with `oldSelf` only if both objects have its field, so an optional field can evade its rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import yaml

@@ -1,7 +1,5 @@
 """Manifests are rejected as the API server would reject them, with a message that explains the fix."""
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Callable

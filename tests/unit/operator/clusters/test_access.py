@@ -1,7 +1,5 @@
 """A Cluster is closed unless its spec opens it, and one that 0.7.0 has left open stays open until its spec says so."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Evictions and moves wait while a broker has a new address."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The bootstrap Services lead to unready brokers only while no broker is ready."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The operator issues and renews listener certificates, against an API server in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The operator warns before the CA of a listener expires, also if only the Secret's `ca.crt` has that CA."""
 
-from __future__ import annotations
-
 import base64
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """The Cluster's conditions and pods during rolling updates, scaling and changes of the pod template."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from dataclasses import replace

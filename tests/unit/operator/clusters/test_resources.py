@@ -1,7 +1,5 @@
 """The loop over a Cluster's objects, against an API server in memory."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import cast
 

@@ -1,7 +1,5 @@
 """The status lists each safeguard that a Cluster has given up, and nothing for production.yaml."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.open_cluster import opened
 from tests.harness.operator.clusters.production_stage import PRODUCTION

@@ -1,7 +1,5 @@
 """A Cluster scales from five brokers to three and back. The deep tier also kills the operator at every write."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 from itertools import pairwise

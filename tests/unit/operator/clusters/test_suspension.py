@@ -1,7 +1,5 @@
 """`spec.suspended` with the real controller and resource loop, a fake Kubernetes and fake brokers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

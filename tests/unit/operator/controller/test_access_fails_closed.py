@@ -1,7 +1,5 @@
 """Fixed scenarios of the users controller and a broker's authorizer. `AccessWorld` also checks its own invariants."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.security import access_control as model
 from tests.harness.security.access_control import CREDENTIALS, LOST, REJECTED, STATE, AccessWorld, Rule, Spec

@@ -1,7 +1,5 @@
 """The generated administrator has a password exactly while it is a super user, and its name cannot be taken."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.harness.operator.kubernetes.builders import cluster_of

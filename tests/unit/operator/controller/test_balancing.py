@@ -1,7 +1,5 @@
 """What counts as lasting overload, when it causes a Rebalance, and which sizes a plan balances."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from uuid import UUID
 

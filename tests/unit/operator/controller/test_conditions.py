@@ -1,7 +1,5 @@
 """Problems become conditions, and a changed condition is written at once."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from strandline_cluster.reports.reasons import Reason

@@ -1,7 +1,5 @@
 """The state machine of demotions, over times that are too long for a simulated cluster."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The operator stores the group configs that Users declare, and reports every reason why they are not in effect."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

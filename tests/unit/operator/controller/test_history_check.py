@@ -1,7 +1,5 @@
 """The check that judges histories of two controllers rejects illegal transitions."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

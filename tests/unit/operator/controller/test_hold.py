@@ -1,7 +1,5 @@
 """Old Clusters, Topics and Users wait after a write-back, with the real controllers over one store."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

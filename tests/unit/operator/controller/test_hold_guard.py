@@ -1,7 +1,5 @@
 """No decision destroys anything during a hold, and the writer stops a decision that would."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from unittest.mock import Mock

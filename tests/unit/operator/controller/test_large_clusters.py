@@ -1,7 +1,5 @@
 """A decision examines only the partitions that need action."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Callable

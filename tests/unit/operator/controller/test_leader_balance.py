@@ -1,7 +1,5 @@
 """When leaderships return to the preferred replicas."""
 
-from __future__ import annotations
-
 from strandline_cluster.model import BrokerIdentity, BrokerLease, BrokerPhase, ClusterState, Leaving
 from strandline_operator.controller.brokers.elections import PAUSE_S, LeaderBalance, expected_brokers
 

@@ -1,7 +1,5 @@
 """When the controller counts a broker as down."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which rounds of polls count towards an overload."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

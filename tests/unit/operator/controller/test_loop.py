@@ -1,7 +1,5 @@
 """The controller over a real store: it follows, decides, applies, and stays quiet when there is nothing to do."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

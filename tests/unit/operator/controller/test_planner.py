@@ -1,7 +1,5 @@
 """Rebalance plans: expected moves in small clusters, and invariants in random ones."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping, Sequence

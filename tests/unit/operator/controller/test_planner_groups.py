@@ -1,7 +1,5 @@
 """A plan for a large cluster keeps each slice on few brokers, and moves nothing to form groups."""
 
-from __future__ import annotations
-
 from collections import Counter
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """The condition DiskPressure blames the bucket only if the bucket is the cause."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

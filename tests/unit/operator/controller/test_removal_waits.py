@@ -1,7 +1,5 @@
 """A reassignment that only removes replicas keeps them while they may have the last good copy of a record."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import Mock
 from uuid import UUID

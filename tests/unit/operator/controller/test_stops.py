@@ -1,7 +1,5 @@
 """The rules of `reason_to_wait` that the scenarios in tests/cluster/scaling do not reach."""
 
-from __future__ import annotations
-
 import pytest
 
 from strandline_cluster.model import BrokerIdentity

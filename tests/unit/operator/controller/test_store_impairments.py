@@ -1,7 +1,5 @@
 """The controller with a store that works only in part, on virtual time. The brokers are Leases that respond to probes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from unittest.mock import AsyncMock, Mock

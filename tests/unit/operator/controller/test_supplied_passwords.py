@@ -1,7 +1,5 @@
 """Passwords from existing Secrets, and keys for additional mechanisms."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 

@@ -1,7 +1,5 @@
 """The sizes that leaders report are aggregated into the columns of Topics and Clusters."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 from typing import Any
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Every trace in traces/*.txt produces its recorded output."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

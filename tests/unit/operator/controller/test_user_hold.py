@@ -1,7 +1,5 @@
 """A hold tells restored Users from Users that were created during it, whenever their namespace is first listed."""
 
-from __future__ import annotations
-
 from strandline_cluster.access.acl import AclRule, Operation, ResourceType, placeholder
 from strandline_cluster.model import USER, AccessRules, User, new_object
 from strandline_operator.controller.rollback.user_hold import UserHold

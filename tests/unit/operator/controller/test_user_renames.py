@@ -1,7 +1,5 @@
 """A renamed User keeps its access without a gap, and every other deletion of a User stays a revocation."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 

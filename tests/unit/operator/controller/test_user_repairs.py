@@ -1,7 +1,5 @@
 """Deleted or edited AccessRules and credentials come back before the next regular pass."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """User objects: their passwords, the credentials that brokers get, and access rules."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from pathlib import Path

@@ -4,8 +4,6 @@ The tests run on virtual time. The brokers are only Leases that renew every 3 s,
 store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """How the operator interprets the manifests that control access."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import random

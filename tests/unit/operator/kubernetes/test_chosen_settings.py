@@ -1,7 +1,5 @@
 """The broker and pod settings that a Cluster may and may not choose."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 
 import pytest

@@ -1,7 +1,5 @@
 """The `externalTrafficPolicy` of a listener's Services, which decides whether brokers see client addresses."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.operator.kubernetes.builders import SETTINGS, cluster_of
 

@@ -1,7 +1,5 @@
 """Listeners with fixed node ports, and the address that commands in a broker's pod use."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

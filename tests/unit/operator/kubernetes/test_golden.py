@@ -3,8 +3,6 @@
 `STRANDLINE_REWRITE_GOLDEN=1` regenerates the files. Review the diff afterwards.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The brokers' identity in Kubernetes and their credentials for the bucket."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

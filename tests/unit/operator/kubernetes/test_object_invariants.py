@@ -1,7 +1,5 @@
 """Invariants of the Kubernetes objects of every Cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Which parts of a running Cluster an operator upgrade preserves, and which it changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """`Cluster.spec.pod`: what is merged, what is ignored and what is rejected."""
 
-from __future__ import annotations
-
 import copy
 from dataclasses import replace
 

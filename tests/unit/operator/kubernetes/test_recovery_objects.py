@@ -1,7 +1,5 @@
 """The brokers, permissions and claims of a Cluster that recovers from an older store."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.operator.kubernetes.builders import SETTINGS, cluster_of
 from tests.harness.operator.kubernetes.fake_api import FakeApi

@@ -1,7 +1,5 @@
 """Large clusters restart several brokers of one node or rack together."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from types import SimpleNamespace

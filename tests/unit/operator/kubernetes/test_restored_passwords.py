@@ -1,7 +1,5 @@
 """A User adopts its Secret after a restore that drops UIDs and owners."""
 
-from __future__ import annotations
-
 import pytest
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 from tests.harness.operator.kubernetes.fake_api import FakeApi

@@ -1,7 +1,5 @@
 """A User's Secret has the CA certificate of the listener."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from pathlib import Path

@@ -1,7 +1,5 @@
 """All tasks of one Cluster stop together."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

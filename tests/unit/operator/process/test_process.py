@@ -1,7 +1,5 @@
 """The operator's leader lock, Events, deletions, Topics without a Cluster, and the restart loop."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A whole operator takes over from one that is lost, on virtual time. The test plays the brokers and the lost operator."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """The operator runs a Mirror's copier, and its conditions stay true."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

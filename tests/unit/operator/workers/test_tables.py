@@ -1,7 +1,5 @@
 """The operator runs a Table's writer only where that is safe, and the Table's conditions stay true."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

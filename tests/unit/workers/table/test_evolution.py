@@ -4,8 +4,6 @@ Every field has one value of its own in all versions. The test can therefore fin
 for that value, without knowing how the converter names them.
 """
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass, field
 from random import Random

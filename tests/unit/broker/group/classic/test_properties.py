@@ -7,8 +7,6 @@
 - A group's counters agree with its maps, and every wait has a timer that ends it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given

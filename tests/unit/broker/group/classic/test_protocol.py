@@ -1,7 +1,5 @@
 """Classic groups: the choice of a protocol, member ids, limits, and groups that were loaded from the log."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

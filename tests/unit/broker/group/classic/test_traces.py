@@ -1,7 +1,5 @@
 """Runs `traces/*.txt`; see `trace` for their language."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 
