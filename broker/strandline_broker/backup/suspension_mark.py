@@ -1,12 +1,10 @@
 """Marks in the bucket that the cluster is suspended, so that a new Cluster of the same name does not take it for lost.
 
-The mark is an empty object, and not a field of the cluster record, because the previous release must be able to read and
-replace that record after a rollback. A mark that stays too long only makes a restore wait for the user's decision.
+The mark is an empty object. A mark that stays too long only makes a restore wait for the user's decision.
 """
 
 from typing import TYPE_CHECKING
 
-from strandline_cluster.formats import FORMAT_11
 from strandline_cluster.lifecycle.suspension import SuspensionPhase, suspension_of
 from strandline_tiered.formats.keys import suspension_key
 from strandline_tiered.reading.cluster_catalog import is_suspended
@@ -46,8 +44,6 @@ class SuspensionMark:
         if self._view.state is None:
             return
         is_wanted = self._is_wanted
-        if is_wanted and self._view.format_version < FORMAT_11:
-            return
         if self._is_stored is None:
             self._is_stored = await is_suspended(self._bucket, self._cluster_id)
         if self._is_stored == is_wanted or not (is_wanted or may_delete):

@@ -29,10 +29,11 @@ from strandline_broker import problems
 from strandline_broker.backup.points.lags import BACKLOG
 from strandline_broker.backup.points.messages import Step
 from strandline_broker.backup.tails import part
+from strandline_broker.backup.tails.attempt import TailAttempt
 from strandline_broker.backup.writer import assembly, carrying, collection, point_schedule
 from strandline_cluster.bucket import restore_points
 from strandline_protocol.apis import ApiKey
-from strandline_tiered.formats.keys import parse_tail_key
+from strandline_tiered.formats.keys import PointName, parse_tail_key
 from strandline_tiered.formats.restore_point import load_newest_point
 from strandline_tiered.tails.chain import load_batches
 
@@ -352,3 +353,24 @@ async def test_a_tail_refers_to_no_offsets_that_a_point_deletes_or_that_no_store
         cluster.faulty.plan = None
         await cluster.take_tail()
         assert (await cluster.restore()).offsets == {("t", 0): 2}
+
+
+async def test_brokers_store_all_offsets_for_a_writer_that_names_no_point(tmp_path, monkeypatch):
+    """A writer of 0.8.0 sends such requests while a stopped broker's Lease has format 10, and a restore relies on them."""
+    prepare_request = TailAttempt._prepare_request
+
+    def without_point(attempt, assigned):
+        request = prepare_request(attempt, assigned)
+        return request._replace(interval_ms=0, stored=PointName(0, 0), previous=None)
+
+    monkeypatch.setattr(TailAttempt, "_prepare_request", without_point)
+    async with tail_source(tmp_path) as cluster:
+        await cluster.create("t")
+        await cluster.write("t", b"0")
+        await cluster.commit_offset("t", 1)
+        await cluster.start_chain()
+        for value in (b"1", b"2"):
+            await cluster.write("t", value)
+            await cluster.take_tail()
+            assert await stored_groups(cluster) == ({"g"}, set())
+        assert (await cluster.restore()).values("t") == [b"0", b"1", b"2"]

@@ -25,7 +25,6 @@ from strandline_broker.backup.tails.offsets import TailOffsets
 from strandline_broker.backup.writer import collection
 from strandline_broker.backup.writer.tail_schedule import TailSchedule
 from strandline_broker.backup.writer.tails import TailWriter
-from strandline_broker.backup.writer.terms import Terms
 from strandline_operator.controller.bucket import restore_points
 from strandline_tiered.formats.keys import PointName
 from strandline_tiered.tails.chain import Chain
@@ -95,13 +94,16 @@ def _stop_at_a_large_chain() -> list[Patch]:
 
     return [
         (TailWriter, "_extend", unless_large),
-        (TailSchedule, "needs_point", lambda schedule, facts: False),
+        (TailSchedule, "needs_point", lambda schedule: False),
     ]
 
 
 def _allow_no_lag() -> list[Patch]:
-    facts = Terms.facts
-    return [(Terms, "facts", lambda terms: facts(terms)._replace(allows_lags=False))]
+    def reject_lags(attempt: TailAttempt, reasons: Any) -> None:
+        if any(attempt.needs_topic(topic_id) for topic_id, _ in attempt.lag_reasons()):
+            raise AttemptError("a partition would lag")
+
+    return [(TailAttempt, "_check_uncovered", reject_lags)]
 
 
 def _promise_a_later_time() -> list[Patch]:

@@ -36,7 +36,7 @@ from strandline_tiered.formats.restore_point import (
 MAGIC = b"SLTL"
 VERSION = 2
 FULL_VERSION = 1
-"""The version of a tail that covers every partition and has all offsets. Brokers of format 10 read only this one."""
+"""The version of a tail that covers every partition and has all offsets. Stored chains can still have it."""
 _MAX_DOCUMENT_BYTES = 256 << 20
 
 

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from strandline_broker.net.peers import PeerConnection
 
 REQUEST_TIMEOUT_S = 5.0
-_MAX_TAIL_BYTES = 1 << 62
-"""A broker of format 10 stores no tail that is larger than the request permits."""
 _MALFORMED = (ValueError, TypeError, KeyError, AttributeError)
 """What decoding raises for invalid JSON, and for JSON of the wrong shape."""
 
@@ -71,7 +69,7 @@ class Request(NamedTuple):
     assigned: Mapping[PartitionId, int] = MappingProxyType({})
     """The leader epoch of each partition that the recipient must cover."""
     interval_ms: int = 0
-    """The interval between attempts of this kind, which limits the uploads. For a tail, 0 means that none may lag."""
+    """The interval between attempts of this kind, which limits the uploads."""
     stored: PointName = PointName(0, 0)
     """The newest point in the bucket, or (0, 0) if there is none. The recipient may delete what only older points
     needed. A tail has the offsets that have changed since this point, or all offsets if it is (0, 0).
@@ -105,7 +103,6 @@ class Request(NamedTuple):
                 **_those_set(
                     wantsEnds=self.wants_ends,
                     ends=ends_to_json(self.ends),
-                    maxBytes=_MAX_TAIL_BYTES if self.step is Step.PREPARE_TAIL else 0,
                     takesPieces=self.takes_pieces,
                     previous=self.previous and list(self.previous),
                     pieces=refs_to_json(self.pieces),
@@ -160,10 +157,8 @@ class Response(NamedTuple):
     """For a tail, how long its pause has delayed commits since the broker's last response."""
     offsets_bytes: int = 0
     """For a tail, the size of the snapshots of offsets that the broker has prepared since its last response."""
-    ends_chain: bool = False
-    """From a broker of format 10, whether `error` also rules out all further tails of the chain."""
     written: WrittenTopics | None = None
-    """After Release, the topics that the broker's transactions have written. A broker of format 10 does not know them."""
+    """After Release, the topics that the broker's transactions have written."""
     pieces: tuple[PiecesRef, ...] = ()
     """After a point's last Collect, the pieces of the covered partitions."""
     replaced: frozenset[PartitionId] = frozenset()
@@ -205,7 +200,6 @@ class Response(NamedTuple):
                 digest=str(fields.get("digest", "")),
                 delay_ms=int(fields.get("delayMs", 0)),
                 offsets_bytes=int(fields.get("offsetsBytes", 0)),
-                ends_chain=bool(fields.get("endsChain")),
                 written=_written_of(*fields["written"]) if "written" in fields else None,
                 pieces=refs_of(fields.get("pieces", ())),
                 replaced=partitions_of(fields.get("replaced", {})),

@@ -1,7 +1,6 @@
 """Runs one attempt to take a tail, on the writer (docs/design/backup.md#taking-a-tail).
 
-The steps are those of a restore point. A partition that the tail cannot cover lags (`points.lags`). Brokers of format 10
-know no lags, so the attempt fails instead while one of them runs.
+The steps are those of a restore point. A partition that the tail cannot cover lags (`points.lags`).
 """
 
 import asyncio
@@ -15,18 +14,12 @@ from strandline_broker.backup.points.attempt import (
     BlockedDeletionError,
 )
 from strandline_broker.backup.points.lags import LEFT_OUT, UNTIL_NEXT_POINT, carry_forward, find_splits
-from strandline_broker.backup.points.messages import (
-    AttemptError,
-    ChainEndedError,
-    Request,
-    Response,
-    Step,
-)
+from strandline_broker.backup.points.messages import AttemptError, Request, Response, Step
 from strandline_broker.backup.tails.leaders import may_skip_list, registered_brokers
 from strandline_tiered.formats.keys import PointName
 from strandline_tiered.formats.lags import is_whole
 from strandline_tiered.formats.uncovered import Uncovered
-from strandline_tiered.tails.tail import FULL_VERSION, VERSION, BatchesRef, StoredTail, TailHead
+from strandline_tiered.tails.tail import VERSION, BatchesRef, StoredTail, TailHead
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -57,12 +50,12 @@ class TailAttempt(BaseAttempt):
         chain: LiveChain,
         *,
         digests: LeaderDigests,
-        lag_interval_ms: int,
+        interval_ms: int,
         accepts_brief_lags: bool,
         yields_to_deletion: bool,
         on_uploading: Callable[[], None],
     ) -> None:
-        """`lag_interval_ms` is the interval into which a backlog must fit, or 0 if no partition may lag.
+        """`interval_ms` is the interval between tails, into which a backlog must fit.
 
         Without `accepts_brief_lags`, the attempt raises BriefLagError instead of beginning such a lag.
         With `yields_to_deletion`, `collect` raises BlockedDeletionError if a DeleteRecords request is blocked.
@@ -73,7 +66,7 @@ class TailAttempt(BaseAttempt):
         self._start = chain.start
         self._point = chain.point
         self._accepts_brief_lags = accepts_brief_lags
-        self._lag_interval_ms = lag_interval_ms
+        self._interval_ms = interval_ms
         self._first_topic_ids = {*self.names, *(part.topic_id for part in self._slices.values())}
         self._purged_ids = view.purged_ids
         self._registered_brokers = registered_brokers(view)
@@ -118,9 +111,9 @@ class TailAttempt(BaseAttempt):
             Step.PREPARE_TAIL,
             self.name,
             assigned,
-            interval_ms=self._lag_interval_ms,
-            stored=self._point.name if self._lag_interval_ms else PointName(0, 0),
-            previous=self._start.name if self._lag_interval_ms else None,
+            interval_ms=self._interval_ms,
+            stored=self._point.name,
+            previous=self._start.name,
             ends={key: previous_ends[key] for key in assigned if key in previous_ends},
         )
 
@@ -128,12 +121,9 @@ class TailAttempt(BaseAttempt):
         for (topic_id, index), reason in reasons.items():
             if reason in ON_PURPOSE or not self.needs_topic(topic_id):
                 continue
-            problem = f"{self.names[topic_id]}, partition {index}: {reason}"
-            if not self._lag_interval_ms:
-                raise ChainEndedError(problem) if reason in UNTIL_NEXT_POINT else AttemptError(problem)
             is_new = (topic_id, index) not in self._start.lagging
             if is_new and reason in _BRIEF_REASONS and not self._accepts_brief_lags:
-                raise BriefLagError(problem)
+                raise BriefLagError(f"{self.names[topic_id]}, partition {index}: {reason}")
 
     def _check_responses(self, responses: Mapping[int, Response]) -> None:
         for broker_id, response in responses.items():
@@ -143,9 +133,6 @@ class TailAttempt(BaseAttempt):
                 self._released_digests[broker_id] = response.digest
             if response.object_sizes:
                 self._object_sizes[broker_id] = response.object_sizes
-        for response in responses.values():
-            if response.ends_chain:
-                raise ChainEndedError(response.error)
 
     async def _verify(self) -> None:
         """List the PartitionSets only if the brokers' digests cannot rule out a new leader or a new topic."""
@@ -196,20 +183,25 @@ class TailAttempt(BaseAttempt):
             for number, size in enumerate(self._object_sizes[broker_id])
         )
         last_purge = self.name if self._lacks_purged_topic() else self._start.last_purge
-        head = TailHead(self.name, self._start.name, taken_at_ms, objects, last_purge, FULL_VERSION)
         # The next tail treats a partition that this one does not mention as new.
         uncovered = {
             key: reason for key, reason in self.uncovered.items() if reason != Uncovered.JUST_CREATED
         }
-        if not self._lag_interval_ms:
-            return StoredTail(head, self.topics, uncovered, self.ends)
         lagging, carried_ends = carry_forward(self._start, self.lag_reasons())
         # A restore takes a partition that lags in the point from its newest uploads, and so not at this cut.
         splits = find_splits(self._start, {*lagging, *self._point.lagging}, self.written)
+        head = TailHead(
+            self.name,
+            self._start.name,
+            taken_at_ms,
+            objects,
+            last_purge,
+            VERSION,
+            is_whole=is_whole(splits, self.topics),
+            offsets_since=self._point.name,
+        )
         return StoredTail(
-            head._replace(
-                version=VERSION, is_whole=is_whole(splits, self.topics), offsets_since=self._point.name
-            ),
+            head,
             self.topics,
             {key: reason for key, reason in uncovered.items() if key not in carried_ends},
             {**self.ends, **carried_ends},

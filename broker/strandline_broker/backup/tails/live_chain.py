@@ -5,8 +5,7 @@ has taken over the bucket, or it has 10,000 tails. The next point is due:
 
 - at once, if tails were just turned on, or the cluster has taken over the bucket;
 - a minute after the last attempt, or one interval if that is shorter, if there is no chain, a partition lags until the
-  next point or has returned after it lagged in the point, the chain has 3 GB or 7,000 tails, or a broker was rolled back
-  to format 10;
+  next point or has returned after it lagged in the point, or the chain has 3 GB or 7,000 tails;
 - twice as late each time, up to one interval, if the last points have failed to cover the only partitions that need one;
 - otherwise one interval after the last point, or after `tiering_tail_span_ms` if that is longer.
 """
@@ -16,7 +15,6 @@ from typing import TYPE_CHECKING
 from strandline_broker.backup.points.lags import Start
 from strandline_broker.backup.points.messages import ChainEndedError
 from strandline_tiered.tails.chain import MAX_CHAIN_TAILS
-from strandline_tiered.tails.tail import FULL_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -101,12 +99,9 @@ class LiveChain:
         """How many points in a row have failed to cover a partition that still needs one."""
         return self._missing_points if self._needing_point() else 0
 
-    def needs_point(self, *, allows_lags: bool) -> bool:
+    def needs_point(self) -> bool:
         """Return whether a point would shorten a restore much, or give a restore more of some partition."""
-        if self._needing_point() - self._missed or self.size >= LARGE_CHAIN_BYTES or self.is_long:
-            return True
-        # After a rollback, the earlier version would restore only the point.
-        return not allows_lags and any(head.version != FULL_VERSION for head in self.heads)
+        return bool(self._needing_point() - self._missed) or self.size >= LARGE_CHAIN_BYTES or self.is_long
 
     def is_before_takeover(self, takeover_epoch: int) -> bool:
         """Return whether the cluster has taken over the bucket since the point, which may then be another cluster's."""

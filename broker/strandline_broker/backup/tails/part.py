@@ -14,7 +14,6 @@ begun since, and the tail only names the object that has it.
 
 import asyncio
 import contextlib
-import math
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -68,9 +67,7 @@ class TailPartitions(FrozenPartitions):
         super().__init__(tiering)
         self._clock = clock
         self._previous_ends = prepare.ends
-        self._reading_limit_s = (
-            max(prepare.interval_ms / 1000, MIN_READING_LIMIT_S) if prepare.interval_ms else math.inf
-        )
+        self._reading_limit_s = max(prepare.interval_ms / 1000, MIN_READING_LIMIT_S)
         self._read_bytes = 0
         self._pacer = Pacer(_WORK_PER_STEP)
         # For each frozen partition that delays a DeleteRecords request, when that was first noticed.

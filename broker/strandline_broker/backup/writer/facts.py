@@ -18,8 +18,6 @@ class Facts(NamedTuple):
     point_interval_ms: int
     """The interval between points, or 0 if they should be off."""
     announced: PointState
-    allows_lags: bool = True
-    """Whether the cluster's format version permits lagging partitions, pieces and changes of offsets."""
     is_terminating: bool = False
     """Whether the Cluster is being deleted. Its PartitionSets and brokers then vanish one by one."""
 

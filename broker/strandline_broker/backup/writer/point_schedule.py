@@ -190,7 +190,7 @@ class PointSchedule:
     def _early_gap_s(self, facts: Facts) -> float:
         """Return the time from the last attempt to one that the tails need, or infinity if they need none."""
         chain = self._tails.chain
-        if self._tails.needs_point(facts):
+        if self._tails.needs_point():
             gap_s = EARLY_POINT_GAP_S
         elif chain is not None and chain.futile_points:
             gap_s = EARLY_POINT_GAP_S * (1 << min(chain.futile_points, _MAX_DOUBLINGS))

@@ -68,8 +68,6 @@ class _Basis(NamedTuple):
     previous: Point
     is_announced: bool
     """Whether the previous point is announced. Otherwise it may have been retracted, because it lacks an object."""
-    has_lags: bool
-    """Whether the new point may have lagging partitions and pieces."""
     start: Start | None
     """The last cut in the bucket, if it is needed and the writer has no live chain."""
 
@@ -227,27 +225,24 @@ class PointWriter:
         # The former writer deletes tails and pieces after its announcement, which it can make only until `protect`.
         if announced.name > previous.name:
             raise AttemptError("the former writer has just stored a point")
-        has_lags = bool(term.tails.interval_ms) and self._terms.facts().allows_lags
-        stored = (
-            await load_old_chain(self._tiering, previous) if has_lags and term.tails.chain is None else None
-        )
-        return _Basis(previous, announced.name == previous.name, has_lags, stored.start if stored else None)
+        needs_old_chain = term.tails.are_on and term.tails.chain is None
+        stored = await load_old_chain(self._tiering, previous) if needs_old_chain else None
+        return _Basis(previous, announced.name == previous.name, stored.start if stored else None)
 
     async def _assemble(self, term: Term, attempt: Attempt, taken_at_ms: int, basis: _Basis) -> Assembled:
         """Return the point, without its expiry."""
-        has_ends = basis.has_lags or (term.tails.interval_ms and not attempt.count_uncovered())
         point = Point(
             attempt.name,
             taken_at_ms,
             brokers=attempt.brokers,
             topics=attempt.topics,
             uncovered=attempt.uncovered,
-            ends=attempt.ends if has_ends else None,
+            ends=attempt.ends if term.tails.are_on else None,
             pieces=attempt.pieces,
             tail_interval_ms=term.tails.interval_ms,
             replaced=still_kept(basis.previous, attempt, self._terms.facts().earliest_ms),
         )
-        if not basis.has_lags or not (attempt.lag_reasons() or attempt.replaced):
+        if not term.tails.are_on or not (attempt.lag_reasons() or attempt.replaced):
             return Assembled(point)
         await self._order.wait_for_tail()
         chain = await load_old_chain(self._tiering, basis.previous, below=point.name)
@@ -258,7 +253,7 @@ class PointWriter:
     ) -> Attempt:
         """Return the attempt. Raises AttemptError if this broker is no longer the writer."""
         previous = basis.previous
-        start = term.tails.chain.start if term.tails.chain and basis.has_lags else basis.start
+        start = term.tails.chain.start if term.tails.chain else basis.start
         # Pieces from before a takeover of the bucket may be another cluster's, which has no chain here.
         pieces = previous.pieces if start is not None and basis.is_announced else {}
         prepare = Request(
@@ -267,19 +262,17 @@ class PointWriter:
             interval_ms=step.interval_ms,
             stored=previous.name,
             is_paced=not step.flush_id,
-            wants_ends=bool(term.tails.interval_ms),
+            wants_ends=term.tails.are_on,
             ends=start.ends if start is not None else {},
-            takes_pieces=basis.has_lags,
+            takes_pieces=term.tails.are_on,
             pieces=tuple(ref for refs in pieces.values() for ref in refs),
         )
-        # Without lags, any smaller point would end the chain.
-        keeps_coverage = step.keeps_coverage or (step.stays_whole and not basis.has_lags)
         may_omit = set(previous.uncovered)
         if start is not None and not self._terms.facts().is_terminating:
             may_omit |= start.long_unavailable()
         demands = Demands(
-            may_omit if keeps_coverage else None,
-            previous.splits if step.stays_whole and basis.has_lags else None,
+            may_omit if step.keeps_coverage else None,
+            previous.splits if step.stays_whole else None,
             start,
         )
         attempt = Attempt(

@@ -79,7 +79,6 @@ class TakeTail(NamedTuple):
     """Add a tail to `chain`. `TailAttempt` explains the other fields."""
 
     chain: LiveChain
-    lag_interval_ms: int
     accepts_brief_lags: bool
     yields_to_deletion: bool
 
@@ -150,7 +149,6 @@ class TailSchedule:
             return self.state
         return TakeTail(
             self.state.chain,
-            lag_interval_ms=self.interval_ms if facts.allows_lags else 0,
             accepts_brief_lags=facts.now >= self._accepts_brief_lags_at,
             yields_to_deletion=not self._has_yielded_to_deletion,
         )
@@ -250,6 +248,11 @@ class TailSchedule:
     # -- queries --
 
     @property
+    def are_on(self) -> bool:
+        """Whether the configuration turns tails on."""
+        return self.interval_ms > 0
+
+    @property
     def chain(self) -> LiveChain | None:
         """The chain that tails are extending, if there is one."""
         return self.state.chain if isinstance(self.state, Extending) else None
@@ -270,10 +273,10 @@ class TailSchedule:
             return not self.lasting_failure(facts)
         return self.chain is not None and self.is_flowing(facts) and not self.chain.is_long
 
-    def needs_point(self, facts: Facts) -> bool:
+    def needs_point(self) -> bool:
         """Return whether a point should come before its time."""
         if self.chain is not None:
-            return self.chain.needs_point(allows_lags=facts.allows_lags)
+            return self.chain.needs_point()
         return bool(self.interval_ms) and isinstance(self.state, Ended)
 
     def lasting_failure(self, facts: Facts) -> str:

@@ -179,7 +179,7 @@ class TailWriter:
                 chain,
                 digests=self._digests,
                 accepts_brief_lags=step.accepts_brief_lags,
-                lag_interval_ms=step.lag_interval_ms,
+                interval_ms=term.tails.interval_ms,
                 yields_to_deletion=step.yields_to_deletion,
                 on_uploading=partial(self._check_chain, term, chain),
             )

@@ -16,7 +16,6 @@ from strandline_broker.backup.writer.point_schedule import PointSchedule, PointS
 from strandline_broker.backup.writer.tail_schedule import Ended, TailReport, TailSchedule
 from strandline_broker.seams.waiting import wait_for_event
 from strandline_cluster.bucket.restore_points import points_of
-from strandline_cluster.formats import FORMAT_11
 from strandline_cluster.lifecycle.suspension import suspension_of
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS, TRANSACTION_STATE
 
@@ -96,7 +95,6 @@ class Terms:
             clock.earliest_ms(),
             self._point_interval_ms(),
             points_of(self._view.state),
-            allows_lags=self._view.format_version >= FORMAT_11,
             is_terminating=cluster is None or cluster.meta.deletion_timestamp is not None,
         )
 
