@@ -28,9 +28,9 @@ import orjson
 from tests.harness.brokers import in_process
 from tests.virtual.memory_store import MemoryStore
 
+from strandline_broker.backup.cuts.messages import Request, Response, Step
 from strandline_broker.backup.flush_duties import DutyTable
 from strandline_broker.backup.points.attempt import Attempt, Demands
-from strandline_broker.backup.points.messages import Request, Response, Step
 from strandline_broker.monitoring.http import HttpServer
 from strandline_broker.seams.collector import raise_gc_threshold
 from strandline_broker.server import reclaimer

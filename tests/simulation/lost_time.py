@@ -42,7 +42,7 @@ from tests.virtual.loop import VirtualLoop, simulate
 from tests.virtual.store import MemoryStore
 from tests.virtual.unavailable_store import BrokerStore
 
-from strandline_broker.backup.points.messages import Step
+from strandline_broker.backup.cuts.messages import Step
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS, partition_for
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.batch import Record, build_batch

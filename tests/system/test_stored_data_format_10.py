@@ -26,7 +26,7 @@ from tests.harness.share.share_client import ShareMember, delivered
 from tests.real.archives import read_archive
 from tests.virtual.virtual_run import run_on_virtual_time
 
-from strandline_broker.backup.points.messages import Request, Response, Step
+from strandline_broker.backup.cuts.messages import Request, Response, Step
 from strandline_cluster.bucket.flush import parse_annotation
 from strandline_cluster.bucket.restore_points import PointState
 from strandline_tiered.formats.restore_point import load_newest_point, load_parts

@@ -36,7 +36,7 @@ from tests.real.archives import read_archive
 from tests.virtual.sim_disk import SimDisk
 from tests.virtual.virtual_run import run_on_virtual_time
 
-from strandline_broker.backup.points.messages import Request
+from strandline_broker.backup.cuts.messages import Request
 from strandline_broker.log.journal import ring_files
 from strandline_broker.log.state.checkpoints import RECOVERY_POINTS, read_offset_entries
 from strandline_broker.monitoring.group_lag import GroupLags

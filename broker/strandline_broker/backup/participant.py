@@ -4,7 +4,7 @@ One broker, the *writer*, sends these steps to all leaders:
 
 | step    | the participant |
 |---------|-----------------|
-| Prepare | pins the objects that the point may need, and freezes its assigned partitions (`frozen`) |
+| Prepare | pins the objects that the point may need, and freezes its assigned partitions (`cuts.frozen`) |
 | Hold    | parks new transaction commits, and waits for the markers of earlier ones |
 | Offsets | captures the offsets of its groups |
 | Cut     | notes where each partition ends |
@@ -31,7 +31,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any, Protocol
 from uuid import UUID
 
-from strandline_broker.backup.points.messages import AttemptError, Request, Response, Step
+from strandline_broker.backup.cuts.messages import AttemptError, Request, Response, Step
 from strandline_broker.backup.points.part import PointPart
 from strandline_broker.backup.tails.offsets import TailOffsets
 from strandline_broker.backup.tails.part import TailPart
@@ -46,9 +46,9 @@ from strandline_tiered.stores.object_store import ObjectStoreError
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
+    from strandline_broker.backup.cuts.frozen import FrozenPartitions
     from strandline_broker.backup.offset_snapshots import OffsetsSlot
     from strandline_broker.backup.points.deletions import PinKeeper
-    from strandline_broker.backup.points.frozen import FrozenPartitions
     from strandline_broker.backup.tails.leaders import LeaderDigests
     from strandline_broker.coordinator.slot import Slot
     from strandline_broker.coordinator.transactions import TransactionCoordinator

@@ -116,8 +116,8 @@ if TYPE_CHECKING:
     from strandline_broker.api.error_causes import ErrorCounts
     from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
     from strandline_broker.api.share_delivery.service import ShareDelivery
+    from strandline_broker.backup.cut_service import RestorePoints
     from strandline_broker.backup.keeper import BucketKeeper
-    from strandline_broker.backup.point_service import RestorePoints
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.groups import GroupCoordinator
     from strandline_broker.coordinator.share import ShareCoordinator

@@ -12,9 +12,9 @@ The order of shutdown is in `Broker.stop`, because these services stop between t
 from typing import TYPE_CHECKING
 
 from strandline_broker.backup import superseded_watch
+from strandline_broker.backup.cut_service import RestorePoints
 from strandline_broker.backup.flush import FlushService
 from strandline_broker.backup.keeper import BucketKeeper
-from strandline_broker.backup.point_service import RestorePoints
 from strandline_broker.tiering.bucket_watch import BucketWatch
 from strandline_broker.tiering.stamps import BucketStamps
 

@@ -8,8 +8,8 @@ from tests.harness.brokers.in_process import now, until
 from tests.harness.points.cluster import Failing, source
 from tests.harness.txn.cluster import leader_of
 
-from strandline_broker.backup.points.cuts import MAX_BLOCKED_DELETION_S
-from strandline_broker.backup.points.messages import Response
+from strandline_broker.backup.cuts.frozen import MAX_BLOCKED_DELETION_S
+from strandline_broker.backup.cuts.messages import Response
 
 
 async def start_point(cluster):

@@ -10,8 +10,8 @@ from tests.harness.points.cluster import source
 from tests.harness.txn.cluster import leader_of
 from tests.virtual.virtual_run import run_on_virtual_time
 
-from strandline_broker.backup.points import cuts
-from strandline_broker.backup.points.messages import Step
+from strandline_broker.backup.cuts.messages import Step
+from strandline_broker.backup.points import partitions as point_partitions
 from strandline_operator.controller.bucket.flush import request_flush
 
 
@@ -24,13 +24,13 @@ async def write_to_all(cluster, partitions):
 
 
 def delay_turns(monkeypatch, delay_s):
-    queue_rolls = cuts.PartitionCuts._queue_rolls
+    queue_rolls = point_partitions.PartitionCuts._queue_rolls
 
     def queue_after_a_gap(self, *arguments):
         self._tiering.pacer.add(self, "first", lambda: None, delay_s)
         queue_rolls(self, *arguments)
 
-    monkeypatch.setattr(cuts.PartitionCuts, "_queue_rolls", queue_after_a_gap)
+    monkeypatch.setattr(point_partitions.PartitionCuts, "_queue_rolls", queue_after_a_gap)
 
 
 def roll_times_ms(logs):
@@ -112,7 +112,7 @@ def test_delete_records_does_not_wait_for_its_turn_but_retention_does(tmp_path, 
 
 
 def test_a_transaction_that_a_late_roll_includes_gets_the_whole_wait(tmp_path, monkeypatch):
-    monkeypatch.setattr(cuts, "MAX_BLOCKED_S", 1.0)
+    monkeypatch.setattr(point_partitions, "MAX_BLOCKED_S", 1.0)
 
     async def test():
         async with source(tmp_path) as cluster:

@@ -10,8 +10,8 @@ from tests.harness.points.cluster import Failing, source
 from tests.harness.points.hazards import in_background
 from tests.harness.txn.cluster import create, delete, undelete
 
-from strandline_broker.backup.points.cuts import PIECES_AFTER_S, PartitionCuts
-from strandline_broker.backup.points.messages import Step
+from strandline_broker.backup.cuts.messages import Step
+from strandline_broker.backup.points.partitions import PIECES_AFTER_S, PartitionCuts
 from strandline_cluster.bucket.flush import report_of
 from strandline_cluster.model import PARTITION_SET
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS

@@ -11,8 +11,8 @@ from tests.harness.txn.cluster import delete, leader_of
 from tests.virtual.faulty_store import Kind
 from tests.virtual.virtual_run import run_on_virtual_time
 
+from strandline_broker.backup.cuts.messages import Request, Step
 from strandline_broker.backup.points.deletions import PinKeeper
-from strandline_broker.backup.points.messages import Request, Step
 from strandline_broker.backup.writer.terms import Terms
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.problems import Tier

@@ -11,7 +11,7 @@ from tests.harness.tails.reports import condition, reporting_source, samples, wa
 from tests.harness.txn.cluster import leader_of
 from tests.virtual.faulty_store import Fault, Kind
 
-from strandline_broker.backup.points.lags import BACKLOG
+from strandline_broker.backup.cuts.lags import BACKLOG
 from strandline_broker.backup.tails.live_chain import LiveChain
 from strandline_broker.backup.writer.tail_schedule import TailSchedule
 from strandline_cluster.model import CLUSTER

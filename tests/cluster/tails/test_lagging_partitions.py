@@ -26,8 +26,8 @@ from tests.harness.txn.cluster import create, delete, request
 from tests.virtual.faulty_store import Fault, Kind
 
 from strandline_broker import problems
-from strandline_broker.backup.points.lags import BACKLOG
-from strandline_broker.backup.points.messages import Step
+from strandline_broker.backup.cuts.lags import BACKLOG
+from strandline_broker.backup.cuts.messages import Step
 from strandline_broker.backup.tails import part
 from strandline_broker.backup.tails.attempt import TailAttempt
 from strandline_broker.backup.writer import assembly, carrying, collection, point_schedule

@@ -11,7 +11,7 @@ from tests.harness.tails.cluster import TailSource, tail_source
 from tests.harness.tails.lag_hazards import crash_lonely_broker, transfer, with_lonely_topic
 from tests.harness.txn.cluster import leader_of
 
-from strandline_broker.backup.points.lags import COMPACTED, LONG_LAG_MS
+from strandline_broker.backup.cuts.lags import COMPACTED, LONG_LAG_MS
 from strandline_broker.backup.tails import part
 from strandline_broker.backup.writer import point_schedule
 from strandline_broker.backup.writer.terms import Terms

@@ -8,7 +8,7 @@ from tests.harness.brokers.trio import patch_spec
 from tests.harness.points.cluster import KEEP, Failing
 from tests.harness.tails.cluster import tail_source
 
-from strandline_broker.backup.points.messages import Step
+from strandline_broker.backup.cuts.messages import Step
 from strandline_cli.dev.last_tail import WAIT_S, can_take_tail, store_last_tail
 from strandline_cluster.model import TOPIC
 

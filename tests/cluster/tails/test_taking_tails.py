@@ -22,8 +22,8 @@ from tests.harness.tails.observing import (
 from tests.harness.txn.cluster import create, delete, leader_of, request, undelete
 from tests.virtual.faulty_store import Kind
 
-from strandline_broker.backup.points.frozen import FrozenPartitions
-from strandline_broker.backup.points.messages import ChainEndedError, Step
+from strandline_broker.backup.cuts.frozen import FrozenPartitions
+from strandline_broker.backup.cuts.messages import ChainEndedError, Step
 from strandline_broker.backup.tails import live_chain, part
 from strandline_broker.backup.writer import collection, point_schedule, throttle
 from strandline_broker.backup.writer.throttle import DELAY_SHARE

@@ -17,7 +17,7 @@ from tests.harness.txn.cluster import Producer, leader_of, request
 from tests.virtual.faulty_store import Fault, FaultyStore, Kind
 from tests.virtual.memory_store import MemoryStore
 
-from strandline_broker.backup.points.messages import Links
+from strandline_broker.backup.cuts.links import Links
 from strandline_broker.replica.partition import Alignment
 from strandline_cluster.bucket.restore_points import points_of
 from strandline_cluster.model import ACCESS_RULES, CLUSTER

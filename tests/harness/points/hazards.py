@@ -21,7 +21,7 @@ from tests.harness.share.share_client import Ack, ShareMember, configure_group, 
 from tests.harness.txn.cluster import create, delete, leader_of
 from tests.virtual.faulty_store import FaultyStore
 
-from strandline_broker.backup.points.messages import Step
+from strandline_broker.backup.cuts.messages import Step
 from strandline_broker.backup.writer.points import PointWriter
 from strandline_broker.log.disk.spares import Spares
 from strandline_cluster.access.acl import AclRule

@@ -6,11 +6,12 @@ from dataclasses import replace
 
 from strandline_backup.restore import copy, planning, point_restore, target
 from strandline_broker.backup import participant
-from strandline_broker.backup.point_service import RestorePoints
-from strandline_broker.backup.points import cuts, frozen
+from strandline_broker.backup.cut_service import RestorePoints
+from strandline_broker.backup.cuts import frozen
+from strandline_broker.backup.cuts.messages import Step
+from strandline_broker.backup.points import partitions
 from strandline_broker.backup.points.attempt import Attempt
 from strandline_broker.backup.points.deletions import PinKeeper
-from strandline_broker.backup.points.messages import Step
 from strandline_broker.backup.writer import point_schedule
 from strandline_broker.backup.writer.points import PointWriter
 from strandline_broker.backup.writer.publisher import PointPublisher
@@ -127,7 +128,7 @@ def ignore_expiry():
 
 
 def roll_during_the_hold():
-    cut = cuts.PartitionCuts.cut
+    cut = partitions.PartitionCuts.cut
 
     def mutated(self):
         cut(self)
@@ -136,7 +137,7 @@ def roll_during_the_hold():
             if log.active.size and not log.roll(0):
                 self._leave_uncovered(key, "no spare file")
 
-    return [(cuts.PartitionCuts, "cut", mutated)]
+    return [(partitions.PartitionCuts, "cut", mutated)]
 
 
 def no_renewal():

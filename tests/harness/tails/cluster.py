@@ -7,7 +7,7 @@ from tests.harness.brokers.in_process import eventually, until
 from tests.harness.points.cluster import Source, source
 from tests.harness.txn.cluster import leader_of
 
-from strandline_broker.backup.points.messages import Step
+from strandline_broker.backup.cuts.messages import Step
 from strandline_tiered.formats.keys import tails_prefix
 from strandline_tiered.formats.restore_point import load_newest_point
 from strandline_tiered.tails.chain import load_chain, load_tail

@@ -26,7 +26,7 @@ from tests.virtual.faulty_store import Kind
 from tests.virtual.store import MemoryStore
 from tests.virtual.unavailable_store import BrokerStore
 
-from strandline_broker.backup.points.messages import Step
+from strandline_broker.backup.cuts.messages import Step
 from strandline_broker.backup.tails.attempt import DIGEST_TIMEOUT_S
 from strandline_broker.backup.writer import announcer
 from strandline_broker.server import cleaning

@@ -12,7 +12,7 @@ from tests.harness.tails.cluster import tail_source
 from tests.harness.tails.hazards import HAZARDS, UNCLEAN, UPLOAD_DEADLINE_S, expect, expect_values, with_span
 from tests.harness.txn.cluster import leader_of
 
-from strandline_broker.backup.points import pieces
+from strandline_broker.backup.cuts import pieces
 from strandline_broker.backup.writer import assembly, point_schedule
 from strandline_broker.txn.written_topics import TopicCounts, WrittenTopics
 from strandline_tiered.tails.chain import load_pieces

@@ -6,10 +6,11 @@ from tests.harness.mutation.source_mutant import mutate
 
 from strandline_backup.restore import point_restore, target
 from strandline_backup.restore.tails import at_tail, extender
+from strandline_broker.backup.cuts import lags, pieces
+from strandline_broker.backup.cuts.messages import Step
 from strandline_broker.backup.participant import Participant
 from strandline_broker.backup.points import attempt as point_attempt
-from strandline_broker.backup.points import cuts, lags, pieces
-from strandline_broker.backup.points.messages import Step
+from strandline_broker.backup.points import partitions
 from strandline_broker.backup.tails import attempt, part
 from strandline_broker.backup.tails.live_chain import LiveChain
 from strandline_broker.backup.tails.offsets import TailOffsets
@@ -137,7 +138,7 @@ def split_point_is_not_postponed():
 
 
 def no_pieces_from_the_log():
-    return [(cuts, "plan_pieces", lambda *_: None)]
+    return [(partitions, "plan_pieces", lambda *_: None)]
 
 
 def no_pieces_from_the_chain():

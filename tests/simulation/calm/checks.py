@@ -16,7 +16,7 @@ from tests.simulation.producer import REQUEST_TIMEOUT_MS
 from tests.simulation.rack_fetcher import RackFetcher, rack_of
 from tests.simulation.schedule import BROKERS
 
-from strandline_broker.backup.points.lags import UNTIL_NEXT_POINT
+from strandline_broker.backup.cuts.lags import UNTIL_NEXT_POINT
 from strandline_broker.problems import Kind
 from strandline_cluster.bucket.restore_points import points_of
 from strandline_cluster.model import CLUSTER

@@ -7,7 +7,7 @@ from tests.simulation.calm.checks import BLAMED, DECLARED_DEAD, DEMOTED, PAUSED,
 from tests.simulation.calm.schedule import FIRST_STEP_S, CalmSchedule, calm_schedule
 from tests.simulation.mutant import Mutant, step
 
-from strandline_broker.backup.points import pieces
+from strandline_broker.backup.cuts import pieces
 from strandline_broker.server import problem_watch
 from strandline_broker.server.slowness.probes import Prober
 from strandline_broker.server.slowness.watch import SlownessWatch

@@ -12,8 +12,9 @@ from tests.simulation.combined.points import INTERVAL
 from tests.simulation.combined.tiering import TIERED
 
 from strandline_broker.backup import participant
-from strandline_broker.backup.points import cuts
-from strandline_broker.backup.points.attempt import Attempt, BlockedDeletionError
+from strandline_broker.backup.cuts.attempt import BlockedDeletionError
+from strandline_broker.backup.points import partitions as point_partitions
+from strandline_broker.backup.points.attempt import Attempt
 
 if TYPE_CHECKING:
     from tests.harness.mutation.patching import Patch
@@ -48,7 +49,7 @@ class BlockedDeletions(Feature):
 
         return [
             (Attempt, "_collect", counted),
-            (cuts, "MAX_BLOCKED_DELETION_S", 0.0),
+            (point_partitions, "MAX_BLOCKED_DELETION_S", 0.0),
             (participant, "COLLECT_WAIT_S", 0.1),
         ]
 

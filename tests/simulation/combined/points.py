@@ -22,7 +22,8 @@ from tests.virtual.seams import EPOCH_MS
 from tests.virtual.virtual_run import run_on_virtual_time
 
 from strandline_backup.restore.tails.whole_cut import TRANSACTIONS_SPLIT
-from strandline_broker.backup.points.messages import Links, Request, Response, Step
+from strandline_broker.backup.cuts.links import Links
+from strandline_broker.backup.cuts.messages import Request, Response, Step
 from strandline_cluster.bucket import restore_points
 from strandline_cluster.bucket.restore_points import points_of
 from strandline_cluster.model import CLUSTER_STATE, ClusterState

@@ -18,7 +18,7 @@ from tests.simulation.schedule import Step
 from strandline_backup.restore.tails.after_uploads import UploadExtension
 from strandline_backup.restore.tails.at_tail import ChainRestore
 from strandline_backup.restore.tails.listing import TailListing
-from strandline_broker.backup.points.messages import AttemptError
+from strandline_broker.backup.cuts.messages import AttemptError
 from strandline_broker.backup.tails import live_chain
 from strandline_broker.backup.tails.attempt import TailAttempt
 from strandline_broker.backup.tails.offsets import TailOffsets

@@ -17,7 +17,7 @@ from tests.harness.txn.cluster import leader_of
 from tests.system.data.write_format_6 import pack, write_files
 from tests.virtual.virtual_run import run_on_virtual_time
 
-from strandline_broker.backup.points.messages import Request, Response, Step
+from strandline_broker.backup.cuts.messages import Request, Response, Step
 from strandline_tiered.formats.keys import TAIL_SUFFIX
 from strandline_tiered.formats.restore_point import load_newest_point
 from strandline_tiered.tails.chain import load_chain, load_tail

@@ -25,7 +25,7 @@ from tests.system.data.write_format_8 import save_json
 from tests.virtual.memory_store import MemoryStore
 from tests.virtual.virtual_run import run_on_virtual_time
 
-from strandline_broker.backup.points.messages import Request, Step
+from strandline_broker.backup.cuts.messages import Request, Step
 from strandline_broker.log.journal.layout import PAGE_BYTES
 from strandline_broker.server.slowness import probes
 from strandline_broker.server.slowness.vitals import Vitals, Work

@@ -9,7 +9,7 @@ import asyncio
 from itertools import pairwise
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.backup.points.pieces import PIECE_BYTES, PieceReader, obstacle_to_continuing
+from strandline_broker.backup.cuts.pieces import PIECE_BYTES, PieceReader, obstacle_to_continuing
 from strandline_protocol.batch import iter_batches
 from strandline_tiered.formats.epochs import NO_EPOCH, epoch_at
 from strandline_tiered.formats.log_ends import LogEnd

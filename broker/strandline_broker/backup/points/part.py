@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, Any
 
+from strandline_broker.backup.cuts.messages import Request, Response
 from strandline_broker.backup.offset_snapshots import Capture
-from strandline_broker.backup.points.cuts import PartitionCuts
-from strandline_broker.backup.points.messages import Request, Response
+from strandline_broker.backup.points.partitions import PartitionCuts
 from strandline_tiered.formats.keys import OffsetsName
 from strandline_tiered.formats.restore_point import PartitionId, encode_part
 from strandline_tiered.stores.object_store import put_verified

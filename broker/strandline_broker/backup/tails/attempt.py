@@ -1,6 +1,6 @@
 """Runs one attempt to take a tail, on the writer (docs/design/backup.md#taking-a-tail).
 
-The steps are those of a restore point. A partition that the tail cannot cover lags (`points.lags`).
+The steps are those of a restore point. A partition that the tail cannot cover lags (`cuts.lags`).
 """
 
 import asyncio
@@ -8,13 +8,9 @@ import itertools
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from strandline_broker.backup.points.attempt import (
-    ON_PURPOSE,
-    BaseAttempt,
-    BlockedDeletionError,
-)
-from strandline_broker.backup.points.lags import LEFT_OUT, UNTIL_NEXT_POINT, carry_forward, find_splits
-from strandline_broker.backup.points.messages import AttemptError, Request, Response, Step
+from strandline_broker.backup.cuts.attempt import ON_PURPOSE, BaseAttempt, BlockedDeletionError
+from strandline_broker.backup.cuts.lags import LEFT_OUT, UNTIL_NEXT_POINT, carry_forward, find_splits
+from strandline_broker.backup.cuts.messages import AttemptError, Request, Response, Step
 from strandline_broker.backup.tails.leaders import may_skip_list, registered_brokers
 from strandline_tiered.formats.keys import PointName
 from strandline_tiered.formats.lags import is_whole
@@ -24,7 +20,7 @@ from strandline_tiered.tails.tail import VERSION, BatchesRef, StoredTail, TailHe
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from strandline_broker.backup.points.messages import Links
+    from strandline_broker.backup.cuts.links import Links
     from strandline_broker.backup.tails.leaders import LeaderDigests
     from strandline_broker.backup.tails.live_chain import LiveChain
     from strandline_cluster.model import PartitionSet

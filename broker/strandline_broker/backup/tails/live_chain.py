@@ -12,8 +12,8 @@ has taken over the bucket, or it has 10,000 tails. The next point is due:
 
 from typing import TYPE_CHECKING
 
-from strandline_broker.backup.points.lags import Start
-from strandline_broker.backup.points.messages import ChainEndedError
+from strandline_broker.backup.cuts.lags import Start
+from strandline_broker.backup.cuts.messages import ChainEndedError
 from strandline_tiered.tails.chain import MAX_CHAIN_TAILS
 
 if TYPE_CHECKING:

@@ -18,11 +18,15 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from strandline_broker.backup.points.cuts import MAX_BLOCKED_DELETION_S
-from strandline_broker.backup.points.frozen import FrozenPartitions, end_at, log_start_of
-from strandline_broker.backup.points.lags import BACKLOG
-from strandline_broker.backup.points.messages import Request, Response
-from strandline_broker.backup.points.pieces import (
+from strandline_broker.backup.cuts.frozen import (
+    MAX_BLOCKED_DELETION_S,
+    FrozenPartitions,
+    end_at,
+    log_start_of,
+)
+from strandline_broker.backup.cuts.lags import BACKLOG
+from strandline_broker.backup.cuts.messages import Request, Response
+from strandline_broker.backup.cuts.pieces import (
     UPLOADS_AT_ONCE,
     LagError,
     PieceReader,

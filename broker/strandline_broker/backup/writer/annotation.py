@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Any
 
-from strandline_broker.backup.points.messages import AttemptError
+from strandline_broker.backup.cuts.messages import AttemptError
 from strandline_cluster.bucket.flush import to_annotation
 from strandline_cluster.bucket.restore_points import PointState, points_of
 from strandline_cluster.model import (

@@ -9,7 +9,7 @@ import logging
 import math
 from typing import TYPE_CHECKING
 
-from strandline_broker.backup.points.messages import AttemptError
+from strandline_broker.backup.cuts.messages import AttemptError
 from strandline_broker.backup.writer.age import Lateness
 from strandline_broker.backup.writer.annotation import annotate
 from strandline_broker.backup.writer.facts import Wait

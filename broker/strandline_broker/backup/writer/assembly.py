@@ -6,7 +6,7 @@ See docs/design/backup.md#the-next-point.
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.backup.points.lags import carry_forward, find_splits
+from strandline_broker.backup.cuts.lags import carry_forward, find_splits
 from strandline_broker.backup.writer.carrying import ChainCopier
 from strandline_broker.backup.writer.collection import KEEP_MS
 from strandline_tiered.formats.keys import PartitionKeys

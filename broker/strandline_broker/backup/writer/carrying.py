@@ -17,7 +17,7 @@ import logging
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.backup.points.lags import Start
+from strandline_broker.backup.cuts.lags import Start
 from strandline_broker.backup.points.log_pieces import store_pieces
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.point_pieces import Origin

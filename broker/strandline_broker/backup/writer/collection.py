@@ -12,7 +12,7 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING
 
-from strandline_broker.backup.points.attempt import ON_PURPOSE
+from strandline_broker.backup.cuts.attempt import ON_PURPOSE
 from strandline_broker.problems import Kind, Lasting
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import parse_pieces_key, pieces_prefix

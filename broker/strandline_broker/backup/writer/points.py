@@ -15,8 +15,9 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.backup.points.attempt import Attempt, BlockedDeletionError, CoverageError, Demands
-from strandline_broker.backup.points.messages import AttemptError, Request, Step
+from strandline_broker.backup.cuts.attempt import BlockedDeletionError
+from strandline_broker.backup.cuts.messages import AttemptError, Request, Step
+from strandline_broker.backup.points.attempt import Attempt, CoverageError, Demands
 from strandline_broker.backup.writer.assembly import Assembled, still_kept, with_lags
 from strandline_broker.backup.writer.carrying import load_old_chain
 from strandline_broker.backup.writer.collection import TailCollector
@@ -41,8 +42,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from uuid import UUID
 
-    from strandline_broker.backup.points.lags import Start
-    from strandline_broker.backup.points.messages import Links
+    from strandline_broker.backup.cuts.lags import Start
+    from strandline_broker.backup.cuts.links import Links
     from strandline_broker.backup.writer.order import AttemptOrder
     from strandline_broker.backup.writer.publisher import PointPublisher
     from strandline_broker.backup.writer.terms import Term, Terms

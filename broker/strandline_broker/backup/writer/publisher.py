@@ -20,7 +20,7 @@ still consistent, and a restore stalls if its objects are gone.
 import logging
 from typing import TYPE_CHECKING, Any
 
-from strandline_broker.backup.points.messages import AttemptError
+from strandline_broker.backup.cuts.messages import AttemptError
 from strandline_broker.backup.writer.annotation import annotate
 from strandline_broker.backup.writer.tail_schedule import Ended
 from strandline_broker.problems import Tier

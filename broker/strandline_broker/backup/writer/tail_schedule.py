@@ -18,8 +18,8 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.backup.points.attempt import BlockedDeletionError
-from strandline_broker.backup.points.lags import UNTIL_NEXT_POINT
+from strandline_broker.backup.cuts.attempt import BlockedDeletionError
+from strandline_broker.backup.cuts.lags import UNTIL_NEXT_POINT
 from strandline_broker.backup.tails.attempt import BriefLagError
 from strandline_broker.backup.tails.live_chain import LiveChain
 from strandline_broker.backup.writer.facts import Wait
@@ -31,7 +31,7 @@ from strandline_cluster.network.backoff import Backoff
 if TYPE_CHECKING:
     import random
 
-    from strandline_broker.backup.points.lags import Start
+    from strandline_broker.backup.cuts.lags import Start
     from strandline_broker.backup.writer.facts import Facts
     from strandline_tiered.formats.restore_point import PartitionId, Point
     from strandline_tiered.tails.tail import StoredTail

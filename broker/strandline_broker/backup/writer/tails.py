@@ -11,7 +11,7 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING
 
-from strandline_broker.backup.points.messages import AttemptError, ChainEndedError
+from strandline_broker.backup.cuts.messages import AttemptError, ChainEndedError
 from strandline_broker.backup.tails.attempt import TailAttempt
 from strandline_broker.backup.tails.live_chain import LiveChain
 from strandline_broker.backup.writer.age import lag_age_s
@@ -26,7 +26,7 @@ from strandline_tiered.tails.chain import list_tails, load_chain, load_tail
 from strandline_tiered.tails.tail import encode_tail
 
 if TYPE_CHECKING:
-    from strandline_broker.backup.points.messages import Links
+    from strandline_broker.backup.cuts.links import Links
     from strandline_broker.backup.tails.leaders import LeaderDigests
     from strandline_broker.backup.writer.order import AttemptOrder
     from strandline_broker.backup.writer.terms import Term, Terms

@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from strandline_broker.backup.points.lags import BACKLOG
+from strandline_broker.backup.cuts.lags import BACKLOG
 from strandline_broker.backup.tails.attempt import BriefLagError
 from strandline_broker.backup.tails.live_chain import LiveChain
 from strandline_broker.backup.writer.facts import Facts, Wait

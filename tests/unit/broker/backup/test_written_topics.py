@@ -4,8 +4,8 @@ from uuid import UUID
 
 import pytest
 
-from strandline_broker.backup.points.lags import Start, find_splits
-from strandline_broker.backup.points.messages import Response
+from strandline_broker.backup.cuts.lags import Start, find_splits
+from strandline_broker.backup.cuts.messages import Response
 from strandline_broker.changed_groups import SPARE_GROUPS, ChangedGroups
 from strandline_broker.machine import TxnPartition
 from strandline_broker.txn.config import TransactionConfig

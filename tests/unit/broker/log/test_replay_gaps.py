@@ -6,8 +6,8 @@ import pytest
 from tests.harness.log.support import NOW_MS
 from tests.virtual.sim_disk import SimDisk
 
-from strandline_broker.backup.points.cuts import PartitionCuts
-from strandline_broker.backup.points.messages import Request, Step
+from strandline_broker.backup.cuts.messages import Request, Step
+from strandline_broker.backup.points.partitions import PartitionCuts
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.state.transactions import ALL_SETTLED

@@ -15,9 +15,9 @@ from tests.virtual.faulty_store import Fault, FaultyStore, Kind
 from tests.virtual.memory_store import MemoryStore
 from tests.virtual.virtual_time import virtually
 
-from strandline_broker.backup.points.cuts import PartitionCuts
+from strandline_broker.backup.cuts.messages import Request, Step
 from strandline_broker.backup.points.deletions import PinKeeper
-from strandline_broker.backup.points.messages import Request, Step
+from strandline_broker.backup.points.partitions import PartitionCuts
 from strandline_broker.config.broker import load
 from strandline_broker.tiering.bucket import Tiering
 from strandline_broker.tiering.deadlines import due_seals, max_lead_s

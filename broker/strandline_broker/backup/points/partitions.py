@@ -1,6 +1,6 @@
 """Waits until the bucket has the records of a restore point, for the partitions that this broker leads.
 
-`frozen` explains how a partition is frozen and cut. The partition is *covered* once a stored manifest, the list of its
+`cuts.frozen` explains how a partition is frozen and cut. The partition is *covered* once a stored manifest, the list of its
 objects in the bucket, reaches the cut (docs/design/backup.md#restore-points):
 
     frozen --Cut--> cut --a stored manifest reaches the cut--> covered
@@ -19,10 +19,15 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING
 
+from strandline_broker.backup.cuts.frozen import (
+    MAX_BLOCKED_DELETION_S,
+    FrozenPartitions,
+    end_at,
+    log_start_of,
+)
+from strandline_broker.backup.cuts.pieces import UPLOADS_AT_ONCE, LagError, PieceReader, has_replaced
 from strandline_broker.backup.flush_progress import archiver_problem, commit_problem
-from strandline_broker.backup.points.frozen import FrozenPartitions, end_at, log_start_of
 from strandline_broker.backup.points.log_pieces import PiecesPlan, plan_pieces, store_from_log
-from strandline_broker.backup.points.pieces import UPLOADS_AT_ONCE, LagError, PieceReader, has_replaced
 from strandline_broker.tiering.pacing import gap_within
 from strandline_protocol.errors import KafkaError
 from strandline_tiered.formats.point_cut import Cut
@@ -34,7 +39,7 @@ from strandline_tiered.stores.workers import run_workers
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from strandline_broker.backup.points.messages import Request
+    from strandline_broker.backup.cuts.messages import Request
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import Tiering
@@ -48,11 +53,6 @@ PIECES_AFTER_S = 10.0
 """A point that may have pieces waits at most this long for a blocked upload. Most transactions end sooner.
 
 A partition that pieces cannot cover then lags, because other partitions may be waiting for the point.
-"""
-MAX_BLOCKED_DELETION_S = 15.0
-"""A DeleteRecords request that has waited this long for a blocked upload is reported to the writer.
-
-It is above the transaction timeout of Kafka Streams (10 s), and below the request timeout of admin clients (20 to 60 s).
 """
 MIN_UPLOAD_LIMIT_S = 300.0
 """Uploads that make progress get the whole interval, and at least this long."""

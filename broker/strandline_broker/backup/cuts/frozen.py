@@ -19,6 +19,11 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.bucket import Tiering
     from strandline_tiered.formats.restore_point import PartitionId
 
+MAX_BLOCKED_DELETION_S = 15.0
+"""A DeleteRecords request that has waited this long for a blocked upload is reported to the writer.
+
+It is above the transaction timeout of Kafka Streams (10 s), and below the request timeout of admin clients (20 to 60 s).
+"""
 AWAITS_REPAIR = "the open transactions are unknown until damaged records are repaired"
 
 

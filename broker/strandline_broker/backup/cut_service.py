@@ -17,9 +17,10 @@ import struct
 from functools import partial
 from typing import TYPE_CHECKING
 
+from strandline_broker.backup.cuts.links import Links
+from strandline_broker.backup.cuts.messages import Request, Response, Step
 from strandline_broker.backup.participant import Participant
 from strandline_broker.backup.points.deletions import PinKeeper
-from strandline_broker.backup.points.messages import Links, Request, Response, Step
 from strandline_broker.backup.tails.leaders import LeaderDigests
 from strandline_broker.backup.writer.announcer import TailAnnouncer
 from strandline_broker.backup.writer.order import AttemptOrder
@@ -39,8 +40,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Iterable
 
+    from strandline_broker.backup.cuts.links import Connect
     from strandline_broker.backup.offset_snapshots import OffsetsSlot
-    from strandline_broker.backup.points.messages import Connect
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.transactions import TransactionCoordinator
     from strandline_broker.seams.clock import Clock

@@ -8,7 +8,7 @@ no thread competes for the GIL.
 import logging
 from typing import TYPE_CHECKING
 
-from strandline_broker.backup.points.lags import COMPACTED, REPLACED
+from strandline_broker.backup.cuts.lags import COMPACTED, REPLACED
 from strandline_broker.replica.remote import RemoteError
 from strandline_protocol.batch import MAGIC, crc_ok, iter_batches
 from strandline_protocol.errors import DecodeError, KafkaError

@@ -1,4 +1,4 @@
-"""The messages that brokers exchange to take a restore point or tail, and the connections that carry them.
+"""The messages that brokers exchange to take a restore point or tail.
 
 One broker, the *writer*, takes a point by sending a series of steps to all partition leaders. One such series is an
 *attempt*, and `participant` explains what each step does. A step travels as a `Request` and is answered with a
@@ -6,8 +6,7 @@ One broker, the *writer*, takes a point by sending a series of steps to all part
 inter-broker listener serves.
 """
 
-import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from enum import StrEnum
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -15,9 +14,7 @@ from uuid import UUID
 
 import orjson
 
-from strandline_broker.net.peers import PeerError
 from strandline_broker.txn.written_topics import WrittenTopics
-from strandline_protocol.apis import RESTORE_POINT_KEY
 from strandline_protocol.errors import DecodeError
 from strandline_tiered.formats.keys import PointName
 from strandline_tiered.formats.lags import partitions_of, partitions_to_json
@@ -26,9 +23,8 @@ from strandline_tiered.formats.point_pieces import PiecesRef, refs_of, refs_to_j
 from strandline_tiered.formats.restore_point import PartitionId, group_by_reason, reasons_of
 
 if TYPE_CHECKING:
-    from strandline_broker.net.peers import PeerConnection
+    pass
 
-REQUEST_TIMEOUT_S = 5.0
 _MALFORMED = (ValueError, TypeError, KeyError, AttributeError)
 """What decoding raises for invalid JSON, and for JSON of the wrong shape."""
 
@@ -215,42 +211,3 @@ def _written_of(since_ms: int, *topic_ids: str) -> WrittenTopics:
 def _those_set(**fields: Any) -> dict[str, Any]:
     """Return the fields that are not empty. A missing field is decoded as empty."""
     return {name: value for name, value in fields.items() if value}
-
-
-type Serve = Callable[[Request], Awaitable[Response]]
-type Connect = "Callable[[int], Awaitable[PeerConnection]]"
-
-
-class Links:
-    """The connections to the other brokers for one attempt, or for consecutive tails.
-
-    Each connection is opened on first use, and stays open until `close`. The caller sends one request at a time to each
-    broker. Nothing is resent after a failure, so no step runs twice.
-    """
-
-    def __init__(self, own_id: int, serve: Serve, connect: Connect) -> None:
-        """`serve` handles the requests to this broker itself, which bypass the network. `connect` takes a broker id."""
-        self._own_id = own_id
-        self._serve = serve
-        self._connect = connect
-        self._connections: dict[int, PeerConnection] = {}
-
-    async def send(self, broker_id: int, request: Request) -> Response:
-        """Return a broker's response. A failure to reach the broker becomes the response's `error`."""
-        if broker_id == self._own_id:
-            return await self._serve(request)
-        encoded = request.encode()
-        try:
-            async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                if broker_id not in self._connections:
-                    self._connections[broker_id] = await self._connect(broker_id)
-                body = await self._connections[broker_id].request(RESTORE_POINT_KEY, 0, encoded)
-            return Response.decode(body)
-        except PeerError, TimeoutError, DecodeError:
-            return Response(error="it does not respond")
-
-    def close(self) -> None:
-        """Close the connections. The next request opens a new one."""
-        for connection in self._connections.values():
-            connection.close()
-        self._connections.clear()
