@@ -30,7 +30,7 @@ from tests.virtual.memory_store import MemoryStore
 
 from strandline_broker.backup.cuts.messages import Request, Response, Step
 from strandline_broker.backup.flush_duties import DutyTable
-from strandline_broker.backup.points.attempt import Attempt, Demands
+from strandline_broker.backup.points.attempt import Demands, PointAttempt
 from strandline_broker.monitoring.http import HttpServer
 from strandline_broker.seams.collector import raise_gc_threshold
 from strandline_broker.server import reclaimer
@@ -183,7 +183,9 @@ async def _jobs(demo: in_process.Cluster, broker: Broker, port: int) -> dict[str
     async def restore_point() -> None:
         links: Any = _AgreeingLinks()
         prepare = Request(Step.PREPARE, PointName(1, 1), interval_ms=60_000, is_paced=True)
-        attempt = Attempt(prepare, links, view, known_topics={}, demands=Demands(), yields_to_deletion=False)
+        attempt = PointAttempt(
+            prepare, links, view, known_topics={}, demands=Demands(), yields_to_deletion=False
+        )
         await attempt.cut()
         await attempt.collect()
 

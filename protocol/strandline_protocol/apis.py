@@ -30,10 +30,10 @@ from strandline_protocol.primitives import MALFORMED, NO_TAGS, skip_tagged_field
 
 NEVER_FLEXIBLE: Final = 1 << 15
 """The first flexible version of an API that has none. It exceeds every int16."""
-RESTORE_POINT_KEY: Final = 10_000
-"""Strandline's own request for restore points. Only the inter-broker listener serves it, and it is not advertised."""
+CUT_KEY: Final = 10_000
+"""Strandline's own request for restore points and tails. Only the inter-broker listener serves it, unadvertised."""
 PROBE_KEY: Final = 10_002
-"""Strandline's own request with which brokers measure each other. It is served like `RESTORE_POINT_KEY`."""
+"""Strandline's own request with which brokers measure each other. It is served like `CUT_KEY`."""
 _FIXED_HEADER_BYTES: Final = 10
 """The size of the API key, version, correlation id and length of the client id."""
 _USUAL_HEADER_BYTES: Final = 256

@@ -55,7 +55,7 @@ def disputed_clock(true_ms, *, skew_ms=MONTH_MS):
 
 async def point_withdrawal(directory, monkeypatch):
     async with source(directory) as cluster:
-        terms, clock = cluster.writer.points.terms, disputed_clock(cluster.writer.clock.now_ms())
+        terms, clock = cluster.writer.cuts.terms, disputed_clock(cluster.writer.clock.now_ms())
         monkeypatch.setattr(terms, "_clock", clock)
         cluster.faulty.plan = Failing(".part")
 

@@ -210,7 +210,7 @@ class Disasters:
         await self._phase(DURING_POINT, share, self._until_the_point_is_announced())
         await self._phase(UPDATE, share, self._restart_brokers())
         await asyncio.sleep(LIMITS_S[UPDATE])
-        self._cluster.writer.points.writer.request()  # The outage begins with a point that has its whole lifetime.
+        self._cluster.writer.cuts.writer.request()  # The outage begins with a point that has its whole lifetime.
         await self._until_the_point_is_announced()
         await self._phase(OUTAGE, 2 * share, self._lose_the_store())
 

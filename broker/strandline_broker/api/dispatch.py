@@ -38,7 +38,7 @@ from strandline_broker.net.connection import HOLD, Pending, RequestHandler
 from strandline_broker.net.metrics import CloseReason
 from strandline_cluster.access.quotas import Limit
 from strandline_protocol import append_mirrored, cold
-from strandline_protocol.apis import PROBE_KEY, RESTORE_POINT_KEY, ApiKey, Registry, decode_request_header
+from strandline_protocol.apis import CUT_KEY, PROBE_KEY, ApiKey, Registry, decode_request_header
 from strandline_protocol.errors import ResponseTooLarge
 
 if TYPE_CHECKING:
@@ -157,8 +157,8 @@ class Dispatcher(RequestHandler):
         self.errors: ErrorCounts = Counter()
         """The errors in the responses of cold handlers and of Metadata."""
         self._frame_handlers = frame_handlers(broker, self.errors)
-        self.on_restore_point: Callable[[RequestHeader, memoryview], Pending] | None = None
-        """Handles the requests with `RESTORE_POINT_KEY`, if this broker has a bucket."""
+        self.on_cut_request: Callable[[RequestHeader, memoryview], Pending] | None = None
+        """Handles the requests with `CUT_KEY`, if this broker has a bucket."""
         self.on_probe: Callable[[RequestHeader, memoryview], bytes] | None = None
         """Handles the requests with `PROBE_KEY`."""
         self.mirrored: FrameHandler | None = None
@@ -218,8 +218,8 @@ class Dispatcher(RequestHandler):
     ) -> Response | Pending | None:
         """Handle one of Strandline's own requests, and close the connection for any other."""
         api_key, version = header.api_key, header.api_version
-        if api_key == RESTORE_POINT_KEY and connection.listener.internal and self.on_restore_point:
-            return self.on_restore_point(header, frame)
+        if api_key == CUT_KEY and connection.listener.internal and self.on_cut_request:
+            return self.on_cut_request(header, frame)
         if api_key == PROBE_KEY and connection.listener.internal and self.on_probe:
             return self.on_probe(header, frame)
         if self.mirrored and (api_key, version) == _APPEND_MIRRORED:

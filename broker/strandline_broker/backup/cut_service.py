@@ -1,4 +1,4 @@
-"""Assembles everything that one broker does for restore points, and runs its background tasks.
+"""Assembles everything that one broker does for restore points and tails, and runs its background tasks.
 
 Every broker has the same components:
 
@@ -7,7 +7,7 @@ Every broker has the same components:
 - `Participant` runs those steps for the partitions that this broker leads.
 - `PinKeeper` delays the deletion of objects that the newest point still needs.
 
-`RestorePoints` also receives the requests of other brokers from the inter-broker listener.
+`CutService` also receives the requests of other brokers from the inter-broker listener.
 """
 
 import asyncio
@@ -60,8 +60,8 @@ _RESPONSE_HEADER = struct.Struct(">ii")
 _CORRELATION_ID_BYTES = 4
 
 
-class RestorePoints:
-    """The restore point service of one broker.
+class CutService:
+    """The service with which one broker takes part in restore points and tails.
 
     Create it before the broker leads a partition, because it must pin a partition's objects before any can be deleted.
     """

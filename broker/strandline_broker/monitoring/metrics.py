@@ -1440,7 +1440,7 @@ def begin_snapshot(broker: Broker) -> Snapshot:
         snapshot.keeper = _read(_KEEPER, broker.keeper)
         if points_of(broker.view.state).interval_ms:
             snapshot.keeper += _read(_POINTS, broker)
-        if broker.points is not None and (tails := broker.points.terms.report()) is not None:
+        if broker.cuts is not None and (tails := broker.cuts.terms.report()) is not None:
             snapshot.keeper += _read(_TAILS, tails)
     for topic, _, _ in broker.replicas.unopened():
         snapshot.topics.setdefault(topic, TopicTotals()).failed += 1

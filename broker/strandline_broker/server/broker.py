@@ -116,7 +116,7 @@ if TYPE_CHECKING:
     from strandline_broker.api.error_causes import ErrorCounts
     from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
     from strandline_broker.api.share_delivery.service import ShareDelivery
-    from strandline_broker.backup.cut_service import RestorePoints
+    from strandline_broker.backup.cut_service import CutService
     from strandline_broker.backup.keeper import BucketKeeper
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.groups import GroupCoordinator
@@ -303,9 +303,9 @@ class Broker:
         return self._bucket_services.watch if self._bucket_services is not None else None
 
     @property
-    def points(self) -> RestorePoints | None:
-        """See `BucketServices.points`. None without a bucket."""
-        return self._bucket_services.points if self._bucket_services is not None else None
+    def cuts(self) -> CutService | None:
+        """See `BucketServices.cuts`. None without a bucket."""
+        return self._bucket_services.cuts if self._bucket_services is not None else None
 
     @property
     def incarnation(self) -> str:
@@ -697,7 +697,7 @@ class Broker:
         )
         self._bucket_services = services
         self.guard.startup_check = services.stamps.check_at_start
-        self._dispatcher.on_restore_point = services.points.handle
+        self._dispatcher.on_cut_request = services.cuts.handle
 
     def open_share_delivery(self) -> ShareDelivery:
         """Return the handler of share consumers. Its code is loaded on first use."""
@@ -994,7 +994,7 @@ class Broker:
         await self.replication.fetchers.close()
         await self.tasks.cancel()
         if bucket is not None:
-            bucket.points.participant.end_attempts()
+            bucket.cuts.participant.end_attempts()
         if self.cleaning is not None:
             await self.cleaning.stop()
         if self.tiering is not None:

@@ -12,7 +12,7 @@ The order of shutdown is in `Broker.stop`, because these services stop between t
 from typing import TYPE_CHECKING
 
 from strandline_broker.backup import superseded_watch
-from strandline_broker.backup.cut_service import RestorePoints
+from strandline_broker.backup.cut_service import CutService
 from strandline_broker.backup.flush import FlushService
 from strandline_broker.backup.keeper import BucketKeeper
 from strandline_broker.tiering.bucket_watch import BucketWatch
@@ -87,7 +87,7 @@ class BucketServices:
         )
         """Keeps an older copy of the cluster from changing the bucket."""
         tiering.store.guard_with(self.stamps)
-        self.points = RestorePoints(
+        self.cuts = CutService(
             config,
             tiering,
             view=view,
@@ -100,7 +100,7 @@ class BucketServices:
             clock=clock,
             rng=rng,
         )
-        """This broker's part in writing restore points."""
+        """This broker's part in taking restore points and tails."""
 
     def start(self, registration: Registration, volume: Volume, disk_threads: DiskThreads) -> None:
         """Start the background tasks. They run until the broker cancels its tasks."""
@@ -114,7 +114,7 @@ class BucketServices:
         self._tasks.keep(self._tiering.run)
         self._tasks.keep(record_bucket)
         keeper = self._start_keeper()
-        self.points.start()
+        self.cuts.start()
         self._tasks.keep(self._disk_space.run)
         self._start_watch(registration.keeper)
         self._start_flushes(keeper, registration.keeper)
@@ -147,7 +147,7 @@ class BucketServices:
         self._flushes = FlushService(
             self._tiering,
             keeper,
-            self.points.writer,
+            self.cuts.writer,
             replicas=self._replicas,
             view=self._view,
             store=self._store,

@@ -63,7 +63,7 @@ async def test_repeated_deletions_postpone_each_point_once_and_leave_it_complete
         for offset in (1, 3):
             await producer.send("t", b"first", index=index)
             previous = cluster.state.name
-            cluster.writer.points.writer.request()
+            cluster.writer.cuts.writer.request()
             assert await delete_behind_transaction(partition, producer, offset)
             await producer.send("t", b"second", index=index)
             assert not await delete_behind_transaction(partition, producer, offset + 1)

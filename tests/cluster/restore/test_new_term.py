@@ -7,7 +7,7 @@ from strandline_broker.backup.writer.point_schedule import MAX_SETBACKS
 
 async def test_setbacks_do_not_outlive_the_role(tmp_path, monkeypatch):
     async with source(tmp_path) as cluster:
-        terms = cluster.writer.points.terms
+        terms = cluster.writer.cuts.terms
         former = terms.current()
         former.points.note_begun(terms.facts())
         for _ in range(MAX_SETBACKS):

@@ -24,13 +24,13 @@ async def write_to_all(cluster, partitions):
 
 
 def delay_turns(monkeypatch, delay_s):
-    queue_rolls = point_partitions.PartitionCuts._queue_rolls
+    queue_rolls = point_partitions.PointPartitions._queue_rolls
 
     def queue_after_a_gap(self, *arguments):
         self._tiering.pacer.add(self, "first", lambda: None, delay_s)
         queue_rolls(self, *arguments)
 
-    monkeypatch.setattr(point_partitions.PartitionCuts, "_queue_rolls", queue_after_a_gap)
+    monkeypatch.setattr(point_partitions.PointPartitions, "_queue_rolls", queue_after_a_gap)
 
 
 def roll_times_ms(logs):
@@ -69,7 +69,7 @@ async def test_a_short_interval_raises_the_pace_and_a_flush_has_none(
     async with source(tmp_path, interval_s=8) as cluster:
         logs = await write_to_all(cluster, 45)
         if is_flush:
-            await until(lambda: cluster.writer.points.writer.flush_problem("flush") is None)
+            await until(lambda: cluster.writer.cuts.writer.flush_problem("flush") is None)
         else:
             await cluster.take_point()
         times_ms = roll_times_ms(logs)

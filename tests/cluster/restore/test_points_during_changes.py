@@ -11,7 +11,7 @@ from tests.harness.points.hazards import in_background
 from tests.harness.txn.cluster import create, delete, undelete
 
 from strandline_broker.backup.cuts.messages import Step
-from strandline_broker.backup.points.partitions import PIECES_AFTER_S, PartitionCuts
+from strandline_broker.backup.points.partitions import PIECES_AFTER_S, PointPartitions
 from strandline_cluster.bucket.flush import report_of
 from strandline_cluster.model import PARTITION_SET
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS
@@ -42,14 +42,14 @@ async def move_leader(cluster, topic, index):
 
 def slow_down_uploads(monkeypatch, *, only_paced=False):
     """Let each attempt upload for longer than a flush may be blocked, as with many partitions."""
-    upload = PartitionCuts.upload
+    upload = PointPartitions.upload
 
     async def slow_upload(self, interval_s, *, is_paced, **options):
         if is_paced or not only_paced:
             await asyncio.sleep(20)
         await upload(self, interval_s, is_paced=is_paced, **options)
 
-    monkeypatch.setattr(PartitionCuts, "upload", slow_upload)
+    monkeypatch.setattr(PointPartitions, "upload", slow_upload)
 
 
 @pytest.mark.parametrize("grace", ["0s", "1h"])
@@ -103,7 +103,7 @@ async def test_a_flush_does_not_report_past_failures_while_its_point_uploads(
 async def test_a_flush_replaces_a_paced_attempt_that_it_has_not_uploaded(tmp_path, monkeypatch):
     async with source(tmp_path) as cluster:
         slow_down_uploads(monkeypatch, only_paced=True)
-        cluster.writer.points.writer.request()
+        cluster.writer.cuts.writer.request()
         assert (await request_flush(cluster.store, "test", "flush", timeout_s=8)).is_complete
 
 
@@ -143,7 +143,7 @@ async def test_points_and_flushes_succeed_while_topics_and_leaders_keep_changing
 
         async with in_background(keep_changing()):
             for number in range(4):
-                cluster.writer.points.writer.request()
+                cluster.writer.cuts.writer.request()
                 began, before = now(), cluster.state.name
                 status = await request_flush(cluster.store, "test", f"flush-{number}")
                 assert status.is_complete, status.reasons

@@ -22,7 +22,7 @@ from strandline_cluster.bucket import restore_points
 from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC
 from strandline_operator.clusters.deletion import flush_before_deletion
 from strandline_operator.controller.bucket.flush import request_flush
-from strandline_protocol.apis import RESTORE_POINT_KEY
+from strandline_protocol.apis import CUT_KEY
 from strandline_tiered.formats.keys import PointName
 from strandline_tiered.reading.verify import Verifier
 
@@ -108,7 +108,7 @@ async def test_a_writer_that_stops_in_the_hold_delays_commits_by_one_second_and_
             await asyncio.Event().wait()
 
         cluster.once_before(Step.OFFSETS, hang)
-        cluster.writer.points.writer.request()
+        cluster.writer.cuts.writer.request()
         await holding.wait()
         began = now()
         await committer.send("t", b"a")
@@ -345,7 +345,7 @@ async def test_clients_cannot_hold_commits(tmp_path):
     async with source(tmp_path) as cluster:
         broker = cluster.three.brokers[0]
         reader, writer = await cluster.three.made.machines.connect(*broker.server.address("PLAINTEXT"), None)
-        frame = RESTORE_POINT_KEY.to_bytes(2) + bytes(8) + Request(Step.PREPARE, PointName(9, 9)).encode()
+        frame = CUT_KEY.to_bytes(2) + bytes(8) + Request(Step.PREPARE, PointName(9, 9)).encode()
         writer.write(len(frame).to_bytes(4) + frame)
         assert await reader.read(1) == b""
         await cluster.take_point()

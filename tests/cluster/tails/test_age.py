@@ -114,7 +114,7 @@ async def test_an_offline_partition_of_an_internal_topic_stops_tails_and_is_name
 
 async def test_a_served_partition_that_lags_counts_in_the_age_and_is_named(tmp_path):
     async with reporting_source(tmp_path) as cluster:
-        chain, find_start = cluster.writer.points.terms.current().tails.chain, LiveChain._find_start
+        chain, find_start = cluster.writer.cuts.terms.current().tails.chain, LiveChain._find_start
         (topic_id,) = (topic_id for topic_id, topic in chain.start.topics.items() if topic.name == "t")
         lagging = {(topic_id, 0): Lag(BACKLOG, chain.start.name, chain.start.taken_at_ms)}
         with patched(

@@ -75,7 +75,7 @@ async def test_an_offline_partition_lags_through_points_and_continues_when_it_re
         await next_point(cluster)
         await asyncio.sleep(1)
         assert "newest records of 1 partition (offline: lonely:0)" in (await cluster.status())["message"]
-        assert cluster.writer.points.terms.report().lagging_count == 1
+        assert cluster.writer.cuts.terms.report().lagging_count == 1
         assert (lower_tails(cluster), len(cluster.keys("/pieces/"))) == ([], 1)
 
         cluster.faulty.plan = Failing("/topics/lonely-")
@@ -120,12 +120,12 @@ async def test_the_intact_pieces_beside_a_lost_one_stay_until_their_partition_re
         await asyncio.sleep(1)
         former = cluster.state.name
         await cluster.memory.delete([max(cluster.keys("/pieces/"))])
-        await cluster.writer.points.writer.verify()
+        await cluster.writer.cuts.writer.verify()
         await until(lambda: cluster.state.name > former)
         for _ in range(2):
             await take_point_for_flush(cluster)
         monkeypatch.setattr(collection, "KEEP_MS", -3_600_000)
-        await cluster.writer.points.writer.sweep()
+        await cluster.writer.cuts.writer.sweep()
         assert (has_stored(cluster, b"<intact>"), has_stored(cluster, b"<lost>")) == (True, False)
 
         cluster.faulty.plan = None

@@ -67,7 +67,7 @@ async def test_no_point_loses_a_lagging_partition_while_the_cluster_is_being_del
         await asyncio.sleep(LONG_LAG_MS / 1000 + 10)
         point, facts = cluster.state.name, Terms.facts
         monkeypatch.setattr(Terms, "facts", lambda terms: facts(terms)._replace(is_terminating=True))
-        cluster.writer.points.writer.request()
+        cluster.writer.cuts.writer.request()
         await asyncio.sleep(10)
         assert cluster.state.name == point
 

@@ -94,8 +94,8 @@ async def store_requests(directory, minutes, **settings):
         await cluster.create("t", partitions=3)
         for broker in cluster.three.brokers.values():
             counted = CountedStore(cluster.store, counts)
-            broker.view._store = broker.points._announcer._store = counted
-            broker.points.writer._publisher._store = counted
+            broker.view._store = broker.cuts._announcer._store = counted
+            broker.cuts.writer._publisher._store = counted
         await asyncio.sleep(15)
         counts.clear()
         await asyncio.sleep(minutes * 60)

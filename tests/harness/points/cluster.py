@@ -123,7 +123,7 @@ class Source:
         """Request a point, and return it when it is announced."""
         await until(lambda: self.writer is not None)
         now_ms = self.three.made.machines.clock.now_ms()
-        self.writer.points.writer.request()
+        self.writer.cuts.writer.request()
         await until(lambda: self.state.taken_at_ms >= now_ms)
         return await load_newest_point(self.memory, self.cluster_id)
 

@@ -471,7 +471,7 @@ async def many_partitions_during_a_rolling_restart(directory):
         await cluster.create("t", partitions=40)
         for index in range(40):
             await cluster.write("t", b"0", index=index)
-        times, take, attempts = {}, Spares.take, cluster.writer.points.writer._order.sequence
+        times, take, attempts = {}, Spares.take, cluster.writer.cuts.writer._order.sequence
 
         async def note(step, _):
             times.setdefault(step, now())
@@ -487,7 +487,7 @@ async def many_partitions_during_a_rolling_restart(directory):
         for broker_id in range(3):
             await cluster.write("t", b"1", index=broker_id)
             cluster.once_before(Step.COLLECT, partial(asyncio.sleep, 0.1))
-            cluster.writer.points.writer.request()
+            cluster.writer.cuts.writer.request()
             await cluster.three.stop(broker_id)
             await cluster.three.start(broker_id)
             assert not (await cluster.take_point()).uncovered

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 from strandline_backup.restore import copy, planning, point_restore, target
 from strandline_broker.backup import participant
-from strandline_broker.backup.cut_service import RestorePoints
+from strandline_broker.backup.cut_service import CutService
 from strandline_broker.backup.cuts import frozen
 from strandline_broker.backup.cuts.messages import Step
 from strandline_broker.backup.points import partitions
-from strandline_broker.backup.points.attempt import Attempt
+from strandline_broker.backup.points.attempt import PointAttempt
 from strandline_broker.backup.points.deletions import PinKeeper
 from strandline_broker.backup.writer import point_schedule
 from strandline_broker.backup.writer.points import PointWriter
@@ -60,7 +60,7 @@ def ignore_lapse():
 
 
 def no_verification():
-    return [(Attempt, "_verify", _nothing), (participant, "_check_coordinators", lambda attempt: None)]
+    return [(PointAttempt, "_verify", _nothing), (participant, "_check_coordinators", lambda attempt: None)]
 
 
 def derive_only_the_last_object():
@@ -128,7 +128,7 @@ def ignore_expiry():
 
 
 def roll_during_the_hold():
-    cut = partitions.PartitionCuts.cut
+    cut = partitions.PointPartitions.cut
 
     def mutated(self):
         cut(self)
@@ -137,8 +137,8 @@ def roll_during_the_hold():
             if log.active.size and not log.roll(0):
                 self._leave_uncovered(key, "no spare file")
 
-    return [(partitions.PartitionCuts, "cut", mutated)]
+    return [(partitions.PointPartitions, "cut", mutated)]
 
 
 def no_renewal():
-    return [(RestorePoints, "_renew_after_repairs", _nothing)]
+    return [(CutService, "_renew_after_repairs", _nothing)]

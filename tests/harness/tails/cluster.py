@@ -49,7 +49,7 @@ class TailSource(Source):
 
     def request_tail(self, writer=None):
         """Make the writer begin its next turn now."""
-        terms = (writer or self.writer).points.terms
+        terms = (writer or self.writer).cuts.terms
         terms.current().tails.request()
         terms.wake()
 

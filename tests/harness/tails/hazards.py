@@ -362,7 +362,7 @@ async def abandoned_point(directory):
         await cluster.write(TOPIC, b"0")
         await cluster.take_tail()
         cluster.faulty.plan = Failing(".part")
-        cluster.writer.points.writer.request()
+        cluster.writer.cuts.writer.request()
         await until(lambda: cluster.state.problem)
         expect_values(await cluster.restore(), TOPIC, [b"0"])
 

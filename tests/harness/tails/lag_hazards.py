@@ -114,7 +114,7 @@ async def point_while_split(directory):
         await crash_lonely_broker(cluster)
         for _ in range(point_schedule.MAX_SETBACKS + 2):
             await asyncio.sleep(3)
-            cluster.writer.points.writer.request()
+            cluster.writer.cuts.writer.request()
         await asyncio.sleep(10)
         restored = await cluster.restore()
         expect(restored.status["phase"] == "Completed", "the last whole cut is gone")
@@ -169,7 +169,7 @@ async def open_transaction(directory):
 async def take_point_for_flush(cluster):
     """Take a point that does not wait for the rolls' pace, and that accepts a smaller coverage."""
     former = cluster.state.name
-    cluster.writer.points.writer.flush_problem(f"after {former}")
+    cluster.writer.cuts.writer.flush_problem(f"after {former}")
     await until(lambda: cluster.state.name != former)
 
 

@@ -14,7 +14,7 @@ from tests.simulation.combined.tiering import TIERED
 from strandline_broker.backup import participant
 from strandline_broker.backup.cuts.attempt import BlockedDeletionError
 from strandline_broker.backup.points import partitions as point_partitions
-from strandline_broker.backup.points.attempt import Attempt
+from strandline_broker.backup.points.attempt import PointAttempt
 
 if TYPE_CHECKING:
     from tests.harness.mutation.patching import Patch
@@ -38,9 +38,9 @@ class BlockedDeletions(Feature):
         """Count the abandoned attempts, and shorten the waits, because simulated transactions are brief."""
         if all(step.kind != STEP for step in self.world.schedule.steps):
             return []
-        collect = Attempt._collect
+        collect = PointAttempt._collect
 
-        async def counted(attempt: Attempt) -> None:
+        async def counted(attempt: PointAttempt) -> None:
             try:
                 await collect(attempt)
             except BlockedDeletionError:
@@ -48,7 +48,7 @@ class BlockedDeletions(Feature):
                 raise
 
         return [
-            (Attempt, "_collect", counted),
+            (PointAttempt, "_collect", counted),
             (point_partitions, "MAX_BLOCKED_DELETION_S", 0.0),
             (participant, "COLLECT_WAIT_S", 0.1),
         ]

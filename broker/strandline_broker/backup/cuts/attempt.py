@@ -86,7 +86,7 @@ class _Assigned(Mapping[PartitionId, int]):
         return sum(map(len, self._topics.values()))
 
 
-class BaseAttempt(ABC):
+class CutAttempt(ABC):
     """One attempt. It reads the view when it is created. Call `cut` and then `collect`, each once.
 
     Both raise AttemptError, after they have told the brokers to abandon the attempt. After `collect`, each broker in
@@ -212,7 +212,7 @@ class BaseAttempt(ABC):
         }
 
     def _partitions_without_slice(self) -> Iterator[PartitionId]:
-        """Yield the partitions of the point's topics that no slice has."""
+        """Yield the partitions of the cut's topics that no slice has."""
         for topic_id, topic in self.topics.items():
             for first in range(0, topic.partitions, SLICE_SIZE):
                 part = self._slices.get((topic_id, first // SLICE_SIZE))
@@ -306,7 +306,7 @@ class BaseAttempt(ABC):
         """Send each broker its request concurrently, and return the responses by broker id.
 
         The partitions that a response reports as uncovered are added to `uncovered`. Raises AttemptError if a broker
-        fails, or if the point needs one of those partitions.
+        fails, or if the cut needs one of those partitions.
         """
 
         async def send(broker_id: int, earlier_partitions: int) -> Response:
@@ -334,7 +334,7 @@ class BaseAttempt(ABC):
         return responses
 
     def _leave_uncovered(self, reasons: Mapping[PartitionId, str]) -> None:
-        """Leave partitions uncovered. Raises AttemptError if the point needs one of them."""
+        """Leave partitions uncovered. Raises AttemptError if the cut needs one of them."""
         if not reasons:
             return
         self.uncovered = {**reasons, **self.uncovered}  # a partition keeps its first reason
@@ -348,10 +348,10 @@ class BaseAttempt(ABC):
         return topic_id in self.topics and self.topics[topic_id].name in INTERNAL_TOPICS
 
     def needs_topic(self, topic_id: UUID) -> bool:
-        """Return whether a topic belongs to the point and still exists.
+        """Return whether a topic belongs to the cut and still exists.
 
         A topic that is deleted during the uploads stays in `topics`, so that a restore reports the deletion. Its brokers
-        report a change of leader, which must not postpone the point.
+        report a change of leader, which must not postpone the cut.
         """
         is_deleted = topic_id in self._view.hidden_topics or topic_id in self._view.purged_ids
         return topic_id in self.topics and not is_deleted

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.backup.cuts.messages import Request, Response
 from strandline_broker.net.peers import PeerError
-from strandline_protocol.apis import RESTORE_POINT_KEY
+from strandline_protocol.apis import CUT_KEY
 from strandline_protocol.errors import DecodeError
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class Links:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 if broker_id not in self._connections:
                     self._connections[broker_id] = await self._connect(broker_id)
-                body = await self._connections[broker_id].request(RESTORE_POINT_KEY, 0, encoded)
+                body = await self._connections[broker_id].request(CUT_KEY, 0, encoded)
             return Response.decode(body)
         except PeerError, TimeoutError, DecodeError:
             return Response(error="it does not respond")

@@ -1,9 +1,9 @@
 """The messages that brokers exchange to take a restore point or tail.
 
-One broker, the *writer*, takes a point by sending a series of steps to all partition leaders. One such series is an
-*attempt*, and `participant` explains what each step does. A step travels as a `Request` and is answered with a
-`Response`. Both are JSON objects in a Kafka frame with Strandline's own API key, `RESTORE_POINT_KEY`, which only the
-inter-broker listener serves.
+One broker, the *writer*, takes a *cut* for either by sending a series of steps to all partition leaders. One such series
+is an *attempt*, and `participant` explains what each step does. A step travels as a `Request` and is answered with a
+`Response`. Both are JSON objects in a Kafka frame with Strandline's own API key, `CUT_KEY`, which only the inter-broker
+listener serves.
 """
 
 from collections.abc import Mapping
@@ -30,7 +30,7 @@ _MALFORMED = (ValueError, TypeError, KeyError, AttributeError)
 
 
 class AttemptError(Exception):
-    """The attempt cannot produce a point. The text says why, as a clause that fits into a longer message."""
+    """The attempt cannot produce a point or tail. The text says why, as a clause that fits into a longer message."""
 
 
 class ChainEndedError(AttemptError):
@@ -61,7 +61,7 @@ class Request(NamedTuple):
 
     step: Step
     name: PointName
-    """The name that the point will have. It identifies the attempt, and a later attempt has a higher name."""
+    """The name of the point or tail. It identifies the attempt, and a later attempt has a higher name."""
     assigned: Mapping[PartitionId, int] = MappingProxyType({})
     """The leader epoch of each partition that the recipient must cover."""
     interval_ms: int = 0
@@ -129,14 +129,14 @@ class Request(NamedTuple):
                 pieces=refs_of(fields.get("pieces", ())),
             )
         except _MALFORMED as error:
-            raise DecodeError(f"malformed restore point request: {error!r}") from error
+            raise DecodeError(f"malformed cut request: {error!r}") from error
 
 
 class Response(NamedTuple):
     """The outcome of a step."""
 
     uncovered: Mapping[PartitionId, str] = MappingProxyType({})
-    """The partitions that the point cannot cover, each with the reason."""
+    """The partitions that the cut cannot cover, each with the reason."""
     is_pending: bool = False
     """Whether Collect must be repeated, because uploads continue."""
     error: str = ""
@@ -201,7 +201,7 @@ class Response(NamedTuple):
                 replaced=partitions_of(fields.get("replaced", {})),
             )
         except _MALFORMED as error:
-            raise DecodeError(f"malformed restore point response: {error!r}") from error
+            raise DecodeError(f"malformed cut response: {error!r}") from error
 
 
 def _written_of(since_ms: int, *topic_ids: str) -> WrittenTopics:

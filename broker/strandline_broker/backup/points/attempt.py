@@ -14,7 +14,7 @@ depends on the partition:
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.backup.cuts.attempt import ON_PURPOSE, BaseAttempt, BlockedDeletionError
+from strandline_broker.backup.cuts.attempt import ON_PURPOSE, BlockedDeletionError, CutAttempt
 from strandline_broker.backup.cuts.lags import find_splits
 from strandline_broker.backup.cuts.messages import AttemptError, Request, Response
 from strandline_tiered.formats.point_pieces import by_partition
@@ -45,7 +45,7 @@ class Demands(NamedTuple):
     """The last cut before the attempt, if one is known."""
 
 
-class Attempt(BaseAttempt):
+class PointAttempt(CutAttempt):
     """One attempt to take a restore point."""
 
     def __init__(

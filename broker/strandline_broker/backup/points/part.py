@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Any
 
 from strandline_broker.backup.cuts.messages import Request, Response
 from strandline_broker.backup.offset_snapshots import Capture
-from strandline_broker.backup.points.partitions import PartitionCuts
+from strandline_broker.backup.points.partitions import PointPartitions
 from strandline_tiered.formats.keys import OffsetsName
 from strandline_tiered.formats.restore_point import PartitionId, encode_part
 from strandline_tiered.stores.object_store import put_verified
@@ -30,7 +30,7 @@ class PointPart:
         self._prepare = prepare._replace(assigned={})
         self._is_retry = is_retry
         self._offsets: dict[PartitionId, tuple[OffsetsName, Capture]] = {}
-        self.partitions = PartitionCuts(tiering, clock, self._prepare)
+        self.partitions = PointPartitions(tiering, clock, self._prepare)
 
     def capture_offsets(self, slots: Mapping[PartitionId, Slot[Any]]) -> None:
         """See `participant.Part`."""

@@ -68,7 +68,7 @@ _YIELD_AFTER_S = 0.002
 """How long a pass over the partitions may run before it lets other tasks use the event loop."""
 
 
-class PartitionCuts(FrozenPartitions):
+class PointPartitions(FrozenPartitions):
     """The partitions of one broker in one attempt. Each ends up in `covered`, or in `uncovered` with a reason."""
 
     def __init__(self, tiering: Tiering, clock: Clock, prepare: Request) -> None:

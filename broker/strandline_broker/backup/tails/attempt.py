@@ -8,7 +8,7 @@ import itertools
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from strandline_broker.backup.cuts.attempt import ON_PURPOSE, BaseAttempt, BlockedDeletionError
+from strandline_broker.backup.cuts.attempt import ON_PURPOSE, BlockedDeletionError, CutAttempt
 from strandline_broker.backup.cuts.lags import LEFT_OUT, UNTIL_NEXT_POINT, carry_forward, find_splits
 from strandline_broker.backup.cuts.messages import AttemptError, Request, Response, Step
 from strandline_broker.backup.tails.leaders import may_skip_list, registered_brokers
@@ -35,7 +35,7 @@ class BriefLagError(AttemptError):
     """A partition would begin to lag for a reason that usually passes within a second, such as a change of leader."""
 
 
-class TailAttempt(BaseAttempt):
+class TailAttempt(CutAttempt):
     """One attempt to add a tail to `chain`. After `collect`, `result` returns the `.tail` object's content."""
 
     def __init__(

@@ -14,7 +14,7 @@ from strandline_tiered.formats.lags import Lag
 from strandline_tiered.formats.point_pieces import Replaced
 
 if TYPE_CHECKING:
-    from strandline_broker.backup.points.attempt import Attempt
+    from strandline_broker.backup.points.attempt import PointAttempt
     from strandline_broker.backup.writer.carrying import Copied, OldChain
     from strandline_broker.tiering.bucket import Tiering
     from strandline_tiered.formats.restore_point import PartitionId, Point
@@ -28,7 +28,7 @@ class Assembled(NamedTuple):
 
 
 async def with_lags(
-    tiering: Tiering, point: Point, attempt: Attempt, chain: OldChain | None, *, trusts_pieces: bool
+    tiering: Tiering, point: Point, attempt: PointAttempt, chain: OldChain | None, *, trusts_pieces: bool
 ) -> Assembled:
     """Add what the old chain has of the partitions that lag, or were replaced. Raises ObjectStoreError."""
     start, reasons = chain.start if chain else None, attempt.lag_reasons()
@@ -64,7 +64,7 @@ async def with_lags(
     return Assembled(completed, has_copied_chain)
 
 
-def still_kept(previous: Point, attempt: Attempt, earliest_ms: int) -> tuple[Replaced, ...]:
+def still_kept(previous: Point, attempt: PointAttempt, earliest_ms: int) -> tuple[Replaced, ...]:
     """Return the records that the previous point keeps aside, unless they have expired or their topic is purged.
 
     They do not expire while their partition lags, because it may never return.

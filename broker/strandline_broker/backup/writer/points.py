@@ -4,7 +4,7 @@ Taking a point has these steps (docs/design/backup.md#restore-points):
 
 1. Load the previous point from the bucket.
 2. Turn on *protection* in an annotation on ClusterState. Brokers then delete no object that the newest point needs.
-3. Run an `Attempt`, in which each partition leader uploads its part of the point.
+3. Run an `PointAttempt`, in which each partition leader uploads its part of the point.
 4. Copy from the old tails what only they have (`assembly`).
 5. Store the point, *announce* it in the annotation, and delete older points and tails.
 """
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.backup.cuts.attempt import BlockedDeletionError
 from strandline_broker.backup.cuts.messages import AttemptError, Request, Step
-from strandline_broker.backup.points.attempt import Attempt, CoverageError, Demands
+from strandline_broker.backup.points.attempt import CoverageError, Demands, PointAttempt
 from strandline_broker.backup.writer.assembly import Assembled, still_kept, with_lags
 from strandline_broker.backup.writer.carrying import load_old_chain
 from strandline_broker.backup.writer.collection import TailCollector
@@ -230,7 +230,9 @@ class PointWriter:
         stored = await load_old_chain(self._tiering, previous) if needs_old_chain else None
         return _Basis(previous, announced.name == previous.name, stored.start if stored else None)
 
-    async def _assemble(self, term: Term, attempt: Attempt, taken_at_ms: int, basis: _Basis) -> Assembled:
+    async def _assemble(
+        self, term: Term, attempt: PointAttempt, taken_at_ms: int, basis: _Basis
+    ) -> Assembled:
         """Return the point, without its expiry."""
         point = Point(
             attempt.name,
@@ -251,7 +253,7 @@ class PointWriter:
 
     def _create_attempt(
         self, term: Term, step: TakePoint, name: PointName, links: Links, basis: _Basis
-    ) -> Attempt:
+    ) -> PointAttempt:
         """Return the attempt. Raises AttemptError if this broker is no longer the writer."""
         previous = basis.previous
         start = term.tails.chain.start if term.tails.chain else basis.start
@@ -276,7 +278,7 @@ class PointWriter:
             previous.splits if step.stays_whole else None,
             start,
         )
-        attempt = Attempt(
+        attempt = PointAttempt(
             prepare,
             links,
             self._view,

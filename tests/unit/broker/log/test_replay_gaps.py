@@ -7,7 +7,7 @@ from tests.harness.log.support import NOW_MS
 from tests.virtual.sim_disk import SimDisk
 
 from strandline_broker.backup.cuts.messages import Request, Step
-from strandline_broker.backup.points.partitions import PartitionCuts
+from strandline_broker.backup.points.partitions import PointPartitions
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.state.transactions import ALL_SETTLED
@@ -108,7 +108,7 @@ def test_a_restore_point_cuts_the_partition_only_after_the_repair(offset):
     archiver = Mock(leader_epoch=0, partition=Mock(log=log))
 
     def is_cut():
-        cuts = PartitionCuts(
+        cuts = PointPartitions(
             Mock(archiver=lambda _: archiver), Mock(), Request(Step.PREPARE, PointName(1, 1))
         )
         cuts.freeze(("t", 0), 0)

@@ -17,7 +17,7 @@ from tests.virtual.virtual_time import virtually
 
 from strandline_broker.backup.cuts.messages import Request, Step
 from strandline_broker.backup.points.deletions import PinKeeper
-from strandline_broker.backup.points.partitions import PartitionCuts
+from strandline_broker.backup.points.partitions import PointPartitions
 from strandline_broker.config.broker import load
 from strandline_broker.tiering.bucket import Tiering
 from strandline_broker.tiering.deadlines import due_seals, max_lead_s
@@ -77,7 +77,7 @@ class Leader:
             assert max(self.requests.by_time.values()) <= MAX_PACED_AT_ONE_TIME
 
     async def cut(self, *, is_paced):
-        cuts = PartitionCuts(self.tiering, LoopClock(), Request(Step.PREPARE, PointName(1, 1)))
+        cuts = PointPartitions(self.tiering, LoopClock(), Request(Step.PREPARE, PointName(1, 1)))
         for key, partition in self.partitions.items():
             cuts.freeze(key, partition.leader_epoch)
         cuts.cut()
