@@ -23,7 +23,6 @@ import orjson
 
 from strandline_broker.authentication.peer_tls import make_key
 from strandline_broker.membership.lease_keeper import LeaseKeeper
-from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION
 from strandline_cluster.formats import FORMAT_VERSION
 from strandline_cluster.model import PARTITION_SET, BrokerLease, BrokerPhase, Endpoint, StorageReport
 from strandline_cluster.stores.kubernetes_access import from_kubeconfig
@@ -190,8 +189,6 @@ def _healthy_lease(broker_id: int, namespace: str) -> BrokerLease:
         http=Endpoint(host, 8080),
         storage=StorageReport(bucket="Ready", conditional_writes=True),
         node=f"node-{broker_id}",
-        obeys_rules=True,
-        transaction_version=EPOCH_PER_TRANSACTION,
         format_version=FORMAT_VERSION,
         certificate=base64.b64encode(certificate).decode(),
         stamp=1,

@@ -8,7 +8,7 @@ idle. A broker that is gone cannot report that loss, so every broker watches the
 | a Lease disappears | a scale-down has removed the broker with its history |
 | a log generation changes | the volume is new, is an older copy, or has lost unsynced writes |
 | a broker cannot write to its volume | it may be killed before it can save its history |
-| a broker has an older format version | it records nothing |
+| a stopped broker's Lease is from before the previous release | that version has recorded nothing |
 | this broker's clock jumps forward | its earlier uses look older than they are |
 
 A new broker is no gap, because it has served nobody before. A gap applies to all topics, because partitions move, and a
@@ -19,7 +19,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from strandline_cluster.formats import FORMAT_11
 from strandline_cluster.model import BrokerLease
 
 MAX_CLOCK_JUMP_MS: Final = 5_000
@@ -48,7 +47,7 @@ class Observation:
         """
         generations = {broker_id: lease.generation for broker_id, lease in leases.items()} | dict(own)
         is_history_lost = not self.generations.items() <= generations.items()
-        can_all_save = all(lease.writable and lease.format_version >= FORMAT_11 for lease in leases.values())
+        can_all_save = all(lease.writable and not lease.is_outdated for lease in leases.values())
         if is_history_lost or not can_all_save:
             self.add_gap(now_ms)
         self.generations = generations

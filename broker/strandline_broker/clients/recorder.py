@@ -32,7 +32,6 @@ from strandline_broker.clients.history import (
     TopicHistory,
     rate_of,
 )
-from strandline_cluster.formats import FORMAT_11
 from strandline_cluster.model import LEASE, ReplicaRef
 from strandline_cluster.settings.tool_clients import TOOL_CLIENT_IDS
 
@@ -221,7 +220,7 @@ class ClientRecorder:
         """Write what the file lacks, or else remove the file. Return whether the file is complete."""
         loop = asyncio.get_running_loop()
         try:
-            if self._is_writable() and self._view.format_version >= FORMAT_11:
+            if self._is_writable():
                 await self._write()
                 return True
         except OSError as error:

@@ -30,7 +30,6 @@ from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.group.config import SHARE_PARTITION_BYTES
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.limits import LimitReached
-from strandline_cluster.formats import FORMAT_11
 from strandline_cluster.lifecycle.suspension import suspension_of
 from strandline_cluster.model import (
     ACCESS_RULES,
@@ -118,7 +117,6 @@ class GroupCoordinator:
         self._hidden_names: dict[UUID, str] = {}
         """The names of the hidden topics in the last result of `_deleted_topics`, by id."""
         self._cluster = ClusterMetadata(pattern_version=clock.now_ms())
-        self._cluster.stores_format_11 = lambda: view.format_version >= FORMAT_11
         self._copy_metadata(view.topics)
         alignments: OffsetAlignments[GroupShard] | None = None
         if snapshots is not None:

@@ -32,7 +32,6 @@ from strandline_broker.coordinator.tickets import AwaitedTicket
 from strandline_broker.seams.clock import unconfirmed_ms
 from strandline_broker.txn.shard import TransactionShard, Unfinished, error_only
 from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION, NO_ID
-from strandline_cluster.formats import FORMAT_11
 from strandline_cluster.model import ANNOTATION_USES_TRANSACTIONS, NO_LEADER
 from strandline_cluster.partitions.internal_topics import TRANSACTION_STATE, partition_for
 from strandline_cluster.reports.clock_skew import MAX_SKEW_MS
@@ -109,11 +108,7 @@ class TransactionCoordinator:
         )
         self._runtime = CoordinatorRuntime(
             TRANSACTION_STATE,
-            lambda: TransactionShard(
-                config,
-                is_time_unconfirmed=lambda: unconfirmed_ms(clock) > MAX_SKEW_MS,
-                stores_topics=lambda: view.format_version >= FORMAT_11,
-            ),
+            lambda: TransactionShard(config, is_time_unconfirmed=lambda: unconfirmed_ms(clock) > MAX_SKEW_MS),
             replicas=replicas,
             problems=problems,
             clock=clock,

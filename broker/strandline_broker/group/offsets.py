@@ -274,7 +274,6 @@ class OffsetStore:
 
     __slots__ = (
         "__weakref__",
-        "_cluster",
         "_in_flight",
         "_order",
         "_repeats",
@@ -286,8 +285,7 @@ class OffsetStore:
         "losses",
     )
 
-    def __init__(self, cluster: ClusterMetadata) -> None:
-        self._cluster = cluster
+    def __init__(self) -> None:
         self.committed = OffsetTable()
         self.deleted_topics = DeletedTopics()
         self._repeats = RepeatedCommits()
@@ -401,14 +399,8 @@ class OffsetStore:
         return bool(values) and all(self.deleted_topics.must_remove(key.topic, value) for value in values)
 
     def must_displace(self, value: OffsetValue) -> bool:
-        """Whether an offset's topic is deleted but not purged, and every broker supports displaced offsets."""
-        return value.topic_id.int in self.deleted_topics.hidden_ids and self._cluster.stores_format_11()
-
-    def storable(self, value: OffsetValue) -> OffsetValue:
-        """Return an offset as its record stores it. Before format 11, an offset with an expiry time has no topic id."""
-        if value.expire_timestamp_ms == -1 or self._cluster.stores_format_11():
-            return value
-        return value._replace(topic_id=ZERO_UUID)
+        """Whether an offset's topic is deleted but not purged."""
+        return value.topic_id.int in self.deleted_topics.hidden_ids
 
     def set_deleted_topics(self, deleted: DeletedTopics) -> None:
         """Hide the offsets of these topics, and show all others."""
@@ -421,8 +413,6 @@ class OffsetStore:
 
         A tombstone also deletes the offset's count of lost records.
         """
-        if value is not None:
-            value = self.storable(value)
         self._order += 1
         change = self._order, value
         self._in_flight.setdefault(key.group_id, {}).setdefault(key, []).append(change)
@@ -854,7 +844,7 @@ def missing_records(offsets: OffsetStore, groups: Groups) -> Iterator[tuple[byte
     for group_id, committed in groups.items():
         for (topic, partition), offset in committed.items():
             if offsets.newest(OffsetKey(group_id, topic, partition)) is None:
-                value = offsets.storable(_from_snapshot(offset))
+                value = _from_snapshot(offset)
                 yield encode_offset_key(group_id, topic, partition), encode_offset_value(value)
 
 

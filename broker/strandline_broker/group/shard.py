@@ -125,7 +125,7 @@ class GroupShard:
         self.config = config
         self._rng = rng
         self._groups = GroupRegistry(cluster or ClusterMetadata())
-        self._offsets = OffsetStore(self._groups.cluster)
+        self._offsets = OffsetStore()
         # Keeps `offset_changes` from dropping to 0 when `unload` replaces the offset store.
         self._offset_changes_before_unload = 0
         self._timers = TimerTable()
@@ -248,7 +248,7 @@ class GroupShard:
                 tickets += [waiter.ticket for waiter in waiters if waiter is not None]
         self._groups = GroupRegistry(self._groups.cluster)
         self._offset_changes_before_unload = self.offset_changes
-        self._offsets = OffsetStore(self._groups.cluster)
+        self._offsets = OffsetStore()
         self._timers.clear()
         self._pending_appends.clear()
         self._uncommitted_changes.clear()

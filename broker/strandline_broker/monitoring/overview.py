@@ -256,8 +256,7 @@ def _parse_share_loss(row: Any) -> tuple[str, str, int]:
 
 
 def _parse_share_failure(row: Any) -> ShareFailure:
-    group, topic, dropped, dead_letters, *newer = row
-    rejected = newer[0] if newer else 0  # a broker of 0.7.0 does not count them
+    group, topic, dropped, dead_letters, rejected, *_newer = row
     return ShareFailure(str(group), str(topic), int(dropped), int(dead_letters), int(rejected))
 
 

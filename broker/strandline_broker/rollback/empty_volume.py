@@ -71,7 +71,6 @@ async def _announce_empty_volume(
         incarnation=new_uuid(rng).hex[:12],
         generation=new_id(rng),
         listeners={},
-        obeys_rules=True,
         format_version=FORMAT_VERSION,
         # The announcement lists no resource versions, because this broker has no objects to offer.
         frozen=FrozenView(recovery.era, "the ClusterState is missing", incident=recovery.incident),

@@ -46,8 +46,7 @@ class DnsWatch:
         names = [
             name for name in self._lookups.failing_names(REPORT_AFTER_S) if not self._is_broker_pod(name)
         ]
-        # The operator delays restarts if the Service is a subject, so a long list must not omit it. An operator of
-        # 0.7.0 looks for the Service in the message instead.
+        # The operator delays restarts if the Service is a subject, so a long list must not omit it.
         names.sort(key=lambda name: name != self._service)
         if names:
             self._problems.report(

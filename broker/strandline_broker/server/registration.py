@@ -19,7 +19,6 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.membership.lease_keeper import LeaseGuard, LeaseKeeper, LeaseLost, micro_time
-from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION
 from strandline_cluster.formats import FORMAT_VERSION
 from strandline_cluster.model import (
     ACCESS_RULES,
@@ -188,8 +187,6 @@ class Registration:
                 address=config.pod_address or "",
                 state=BrokerPhase.STARTING,
                 retired=retired,
-                obeys_rules=True,
-                transaction_version=EPOCH_PER_TRANSACTION,
                 format_version=FORMAT_VERSION,
                 certificate=certificate,
                 default_replication_factor=config.default_replication_factor or 0,

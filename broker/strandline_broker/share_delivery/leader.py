@@ -43,7 +43,6 @@ from strandline_broker.share_delivery.dead_letters import DeadLetterWriter
 from strandline_broker.share_delivery.fresh_configs import MAX_AGE_AT_FAILURE_S, MAX_AGE_AT_START_S
 from strandline_broker.share_delivery.gaps import GapSearch
 from strandline_broker.share_delivery.loading import begin_state, undo_truncated
-from strandline_cluster.formats import FORMAT_11
 from strandline_cluster.model import ACCESS_RULES
 from strandline_cluster.network.backoff import Backoff
 from strandline_protocol.errors import ErrorCode, KafkaError, quoted
@@ -562,8 +561,6 @@ class SharePartitionLeader:
         update = state.begin_update(self._epochs_below)
         if not update.exhausted:
             return update
-        if self._env.view.format_version < FORMAT_11:
-            return update._replace(exhausted=b"")
         return update._replace(log_start_offset=self.partition.log_start_offset)
 
     def _epochs_below(self, end: int) -> tuple[EpochStart, ...]:

@@ -136,13 +136,8 @@ class TransactionShard:
     """Transactional ids of one `__transaction_state` partition."""
 
     def __init__(
-        self,
-        config: TransactionConfig,
-        is_time_unconfirmed: Callable[[], bool] = lambda: False,
-        stores_topics: Callable[[], bool] = lambda: False,
+        self, config: TransactionConfig, is_time_unconfirmed: Callable[[], bool] = lambda: False
     ) -> None:
-        """`stores_topics` returns whether the cluster's format version permits `Transaction.written`."""
-        self._stores_topics = stores_topics
         self._topic_counts = TopicCounts()
         self.config = config
         self._is_time_unconfirmed = is_time_unconfirmed
@@ -684,11 +679,9 @@ class TransactionShard:
             effects.committed.append((ticket, body))
 
     def _with_written_topics(self, current: Transaction, next_state: Transaction) -> Transaction:
-        written = None
-        if self._stores_topics():
-            written = current.known_topics
-            if next_state.state is TransactionState.ONGOING:
-                written = written.including(next_state.partitions, next_state.updated_ms)
+        written = current.known_topics
+        if next_state.state is TransactionState.ONGOING:
+            written = written.including(next_state.partitions, next_state.updated_ms)
         return next_state if written is next_state.written else next_state._replace(written=written)
 
     def _arm(self, key: TimerKey, deadline_ms: int, effects: Effects) -> None:

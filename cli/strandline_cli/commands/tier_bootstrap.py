@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 @click.option("--cluster-name", required=True, metavar="NAME", help="The Cluster, in the pod's namespace.")
 @click.option("--source-credentials-directory", metavar="DIR", help="Credentials for spec.bootstrap.source.")
 @click.option("--source-ca-file", metavar="FILE", help="CA certificates for spec.bootstrap.source.")
-# The time comes from the Cluster's spec, so this value is unused. The operator of 0.7.0 still passes it.
-@click.option("--as-of", expose_value=False, help="Ignored.")
 def bootstrap(
     choice: BucketChoice,
     cluster_name: str,

@@ -10,8 +10,7 @@ The Lease outlives the process, and that matters after a downgrade. An older bro
 only the annotations that it knows, and leaves those of its newer predecessor in place. They would claim abilities that the
 running broker lacks, so `BrokerLease.from_object` ignores such leftovers. It recognizes them in three ways:
 
-- One annotation names the incarnation that wrote it. If another incarnation holds the Lease, the announced support for ACLs
-  and transactions and the certificate are ignored.
+- One annotation names the incarnation that wrote it. If another incarnation holds the Lease, the certificate is ignored.
 - Each broker announces its *format version* (`strandline_cluster.formats`). An annotation that was introduced with a later
   version than the announced one is ignored.
 - The format version and the pod's address include `spec.leaseTransitions`, which every takeover increments.
@@ -64,8 +63,6 @@ ANNOTATION_UNOPENED: Final = f"{GROUP}/unopened"
 ANNOTATION_FULL: Final = f"{GROUP}/disk-full"
 ANNOTATION_NODE: Final = f"{GROUP}/node"
 ANNOTATION_RETIRED: Final = f"{GROUP}/retired"
-ANNOTATION_OBEYS_RULES: Final = f"{GROUP}/obeys-access-rules"
-ANNOTATION_TRANSACTIONS: Final = f"{GROUP}/transaction-version"
 ANNOTATION_CERTIFICATE: Final = f"{GROUP}/certificate"
 ANNOTATION_INCARNATION: Final = f"{GROUP}/incarnation"
 ANNOTATION_STUCK_TRANSACTIONS: Final = f"{GROUP}/stuck-transactions"
@@ -164,10 +161,6 @@ class BrokerLease:
     # number of the removal attempt) that it confirms, or 0. Until that round ends, the broker takes no role, even after a
     # restart or if a partition lists it again.
     retired: int = 0
-    # Whether the broker enforces ACLs when the Cluster enables authorization. Only the operator of 0.7.0 reads this.
-    obeys_rules: bool = False
-    # The highest version of the transaction protocol that the broker supports, which only brokers of 0.7.0 read.
-    transaction_version: int = 0
     # Informational: the transactions that the broker coordinates and cannot complete.
     stuck_transactions: str = ""
     # The broker's progress in the last flush, which uploads all committed records to the bucket (`cluster.bucket.flush`).
@@ -284,8 +277,6 @@ class BrokerLease:
             unopened=annotations.get(ANNOTATION_UNOPENED) or "",
             node=annotations.get(ANNOTATION_NODE) or None,
             retired=int(annotations.get(ANNOTATION_RETIRED) or 0),
-            obeys_rules=is_by_holder and annotations.get(ANNOTATION_OBEYS_RULES) == "true",
-            transaction_version=int(annotations.get(ANNOTATION_TRANSACTIONS) or 0) if is_by_holder else 0,
             format_version=format_version,
             stuck_transactions=stuck,
             flush=annotations.get(ANNOTATION_FLUSH_REPORT, ""),
@@ -323,8 +314,6 @@ class BrokerLease:
             ANNOTATION_FULL: "true" if self.full else "",
             ANNOTATION_NODE: self.node or "",
             ANNOTATION_RETIRED: str(self.retired) if self.retired else "",
-            ANNOTATION_OBEYS_RULES: "true" if self.obeys_rules else "",
-            ANNOTATION_TRANSACTIONS: str(self.transaction_version) if self.transaction_version else "",
             ANNOTATION_FORMAT_VERSION: f"{self.format_version}/{self.transitions}",
             ANNOTATION_STUCK_TRANSACTIONS: self.stuck_transactions,
             ANNOTATION_FLUSH_REPORT: self.flush,

@@ -150,8 +150,7 @@ class Provenance:
     def encode_position(self) -> bytes:
         """Return the field `position` of the saved view and of each appended change."""
         frozen = self.frozen.to_annotation() if self.frozen is not None else ""
-        # A broker of 0.7.0 requires `hadFormat7`.
-        return orjson.dumps({"versions": self.versions, "frozen": frozen, "hadFormat7": True})
+        return orjson.dumps({"versions": self.versions, "frozen": frozen})
 
     def encode_lost(self) -> dict[str, list[bytes]]:
         """Return the field `lost` of the saved view: the JSON of the lost objects, by kind.

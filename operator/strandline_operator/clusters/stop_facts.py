@@ -167,7 +167,7 @@ class StopFacts:
             return _DNS in self._began_ms  # This operator has not polled the brokers yet.
         # Other hosts, such as the bucket's, are no reason to wait.
         return any(
-            problem.reason == Reason.DNS_FAILING and problem.may_concern(self._service_host)
+            problem.reason == Reason.DNS_FAILING and self._service_host in problem.subjects
             for problem in health.problems
         )
 

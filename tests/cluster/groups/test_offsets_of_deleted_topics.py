@@ -10,7 +10,6 @@ from tests.harness.group.group_requests import ConsumerMember, commit_body, comm
 from tests.harness.points.cluster import source
 from tests.harness.txn.cluster import Producer, create, delete, request, undelete
 
-from strandline_broker.coordinator import groups
 from strandline_broker.group import displaced_offsets
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode
@@ -162,21 +161,6 @@ async def test_the_offsets_of_both_topics_outlast_a_commit_in_the_new_one(tmp_pa
             await undelete(three, "t", topic_id)
             assert await fetch_offset(three) == offset
             assert (await shard(three)).offset_count == 2
-
-
-@any_retention
-async def test_before_format_11_no_offset_is_displaced_or_inherited(tmp_path, monkeypatch, retention_time):
-    monkeypatch.setattr(groups, "FORMAT_11", 1000)
-    async with deleted_topic(tmp_path, retention_time=retention_time) as three:
-        await create(three, "t")
-        await restart_coordinator(three)
-        # An offset with an expiry time is stored without its topic id, so the deletion has removed it.
-        assert (await fetch_offset(three), (await shard(three)).offset_count) == (
-            NO_OFFSET,
-            retention_time == -1,
-        )
-        await commit(three, 1)
-        assert (await fetch_offset(three), (await shard(three)).offset_count) == (1, 1)
 
 
 async def test_a_displaced_offset_is_served_before_it_is_moved_back(tmp_path, monkeypatch):

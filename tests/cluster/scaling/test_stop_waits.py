@@ -64,10 +64,8 @@ def test_a_fault_closes_the_budget_for_five_minutes_despite_a_new_operator(fault
     on_production(scenario)
 
 
-@pytest.mark.parametrize("reports_subjects", [True, False], ids=["current brokers", "brokers of 0.7.0"])
-def test_an_update_waits_five_minutes_for_dns(reports_subjects):
+def test_an_update_waits_five_minutes_for_dns():
     async def scenario(stage):
-        stage.brokers.reports_subjects = reports_subjects
         stage.hang_dns()
         await stage.until(lambda: stage.kubernetes.max_unavailable() == 0)
         began_at = stage.loop.time()

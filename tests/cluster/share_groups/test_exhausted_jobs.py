@@ -15,7 +15,6 @@ from strandline_broker.api.group_counts import share_group_counts
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
 from strandline_broker.share import exhausted
 from strandline_broker.share.exhausted import Span
-from strandline_broker.share_delivery import leader
 from strandline_cli.requeue import exhausted as exhausted_run
 from strandline_cli.requeue.report import Outcome
 from strandline_cli.requeue.writer import JobWriter
@@ -171,16 +170,6 @@ def test_a_job_whose_letter_is_given_up_is_listed(play):
         await asyncio.sleep(5)
         assert await requeue(cluster) == ([b"bad"], [])
 
-    play(scenario)
-
-
-def test_nothing_is_listed_before_every_broker_has_format_11(play, monkeypatch):
-    async def scenario(cluster):
-        await cluster.produce(TOPIC, b"fail")
-        await work(cluster)
-        assert (await Queue(cluster.made, cluster.broker).start_offset(), await listed(cluster)) == (1, [])
-
-    monkeypatch.setattr(leader, "FORMAT_11", 1000)
     play(scenario)
 
 

@@ -86,7 +86,7 @@ async def test_a_partition_that_is_offline_when_tails_begin_splits_only_if_it_ha
         producer = await cluster.producer()
         for broker in three.brokers.values():
             for shard in broker.transactions.shards():
-                shard._stores_topics = lambda: False
+                shard._with_written_topics = lambda _, next_state: next_state._replace(written=None)
         await cluster.write("lonely", b"plain")
         await transfer(producer, b"0", ["lonely", "shared"] if has_transactions else ["shared"])
         await cluster.take_point()

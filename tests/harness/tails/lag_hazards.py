@@ -99,7 +99,7 @@ async def record_of_an_earlier_format(directory):
     async with with_lonely_topic(directory) as (cluster, producer):
         for broker in cluster.three.brokers.values():
             for shard in broker.transactions.shards():
-                shard._stores_topics = lambda: False
+                shard._with_written_topics = lambda _, next_state: next_state._replace(written=None)
         await transfer(producer, b"0")
         await crash_lonely_broker(cluster)
         await cluster.take_tail()

@@ -63,17 +63,12 @@ def test_plaintext_is_allowed_only_while_a_broker_does_not_encrypt(
 
 
 def test_an_older_version_that_takes_a_lease_over_is_not_taken_for_one_that_encrypts() -> None:
-    stored = BrokerLease(
-        1, "new", 7, {}, certificate="c", obeys_rules=True, transaction_version=2, cluster="test"
-    ).to_object()
+    stored = BrokerLease(1, "new", 7, {}, certificate="c", cluster="test").to_object()
     assert BrokerLease.from_object(stored).certificate == "c"
-    assert BrokerLease.from_object(stored).obeys_rules
     # It writes the annotations that it knows, and its own incarnation.
     stored["spec"]["holderIdentity"] = "old"
     assert stored["metadata"]["annotations"][ANNOTATION_CERTIFICATE] == "c"
     assert BrokerLease.from_object(stored).certificate == ""
-    assert not BrokerLease.from_object(stored).obeys_rules
-    assert BrokerLease.from_object(stored).transaction_version == 0
     # A broker that stopped comes back with the same key, and must be known even if nobody hears of its new Lease.
     stored["spec"]["holderIdentity"] = ""
     assert BrokerLease.from_object(stored).certificate == "c"

@@ -11,7 +11,7 @@ A change therefore costs nothing for a group until one of its members sends a re
 """
 
 import hashlib
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
@@ -53,8 +53,6 @@ class ClusterMetadata:
         """The topics that were recently purged. Unlike a topic that is only deleted, these cannot be undeleted."""
         self.suspension: Suspension | None = None
         """Tells when the cluster was suspended. Offsets do not age meanwhile. None until the coordinator sets it."""
-        self.stores_format_11: Callable[[], bool] = lambda: True
-        """Returns whether every broker supports displaced offsets, and the topic id of an offset with an expiry time."""
         self.version = 0
         """Increases with every change of a topic."""
         self.pattern_version = pattern_version

@@ -25,7 +25,7 @@ from strandline_cluster.validation.quantity import format_time
 from strandline_protocol.errors import ErrorCode
 
 PERMISSION: Final = "the permission Delete on the topic, or Describe on the cluster"
-_NO_REPORTS: Final = "does not record clients, as Apache Kafka and Strandline 0.7.0 do not"
+_NO_REPORTS: Final = "does not record clients, as Apache Kafka does not"
 _TIMEOUT_S: Final = 10.0
 _SAME_VISIT_MS: Final = 60_000
 """A client's other connections, such as that to its group's coordinator, may outlast its last use of a topic by this."""

@@ -17,7 +17,6 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
-from strandline_cluster.formats import FORMAT_11
 from strandline_cluster.model import MALFORMED
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS
 from strandline_operator.controller.world import RecordCheck, TopicSets
@@ -96,8 +95,8 @@ class RecordChecker:
         """Return the groups that have members on a topic, or None if a coordinator's report is needed and missing."""
         view = self._controller.view
         offsets_topic = view.topic_by_name(CONSUMER_OFFSETS)
-        if offsets_topic is None or view.format_version < FORMAT_11:
-            return ()  # no group exists, or the brokers cannot report them
+        if offsets_topic is None:
+            return ()  # no group exists
         leaders = {index: state.leader for index, state in offsets_topic.partitions()}
         coordinators = sorted(set(leaders.values()))
         path = f"/v1/readers?topic={topic_name}"

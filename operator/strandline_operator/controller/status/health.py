@@ -62,12 +62,8 @@ class Reported(NamedTuple):
     partitions: tuple[int, ...]
     cause: str
     next_step: str
-    subjects: tuple[str, ...] | None = None
-    """What the problem is about, such as host names. None if the broker does not report that, as in 0.7.0."""
-
-    def may_concern(self, subject: str) -> bool:
-        """Return whether the problem is about `subject`, or its subjects are unknown."""
-        return self.subjects is None or subject in self.subjects
+    subjects: tuple[str, ...] = ()
+    """What the problem is about, such as host names."""
 
 
 class Incident(NamedTuple):
@@ -199,7 +195,7 @@ def _parse_problem(broker: int, row: Mapping[str, Any]) -> Reported:
         partitions=tuple(map(_number, row["partitions"])),
         cause=str(row["cause"])[:MAX_TEXT],
         next_step=str(row["nextStep"])[:MAX_TEXT],
-        subjects=_subjects(row["subjects"]) if "subjects" in row else None,
+        subjects=_subjects(row.get("subjects", [])),
     )
 
 

@@ -67,8 +67,6 @@ class FakeBrokers:
         self.slow_ids: set[int] = set()
         # The hosts whose lookups hang.
         self.hanging_hosts: list[str] = []
-        # False for brokers of 0.7.0.
-        self.reports_subjects = True
         # When each broker last crashed or lost its node.
         self.failed_at_ms: dict[int, int] = {}
 
@@ -76,17 +74,15 @@ class FakeBrokers:
         """Respond to the operator's poll."""
         if lease.broker_id not in self.runs:
             raise OSError("connection refused")
-        cause = f"DNS does not respond to lookups of {', '.join(self.hanging_hosts)}"
         problem = {
             "sinceMs": 0,
             "reason": "DnsFailing",
             "partitions": [],
-            "cause": cause,
+            # The message names no host, so that the operator cannot depend on its wording.
+            "cause": "DNS does not respond",
+            "subjects": list(self.hanging_hosts),
             "nextStep": "Check DNS.",
         }
-        if self.reports_subjects:
-            # The message names no host, so that the operator cannot depend on its wording.
-            problem |= {"subjects": list(self.hanging_hosts), "cause": "DNS does not respond"}
         return {
             "problems": [problem] if self.hanging_hosts else [],
             "incidents": [],
@@ -198,7 +194,6 @@ class FakeBrokers:
             rack=zone_of(node),
             node=node,
             state=BrokerPhase.RUNNING,
-            obeys_rules=True,
             format_version=MIN_FORMAT if self._is_old(broker_id) else FORMAT_VERSION,
             cluster=NAME,
             acquire_time=self._micro_time(),

@@ -120,9 +120,7 @@ async def test_the_operator_finds_the_service_among_many_failing_names(monkeypat
     site = Site(monkeypatch)
     hosts = [f"{number}.{BUCKET}" for number in range(MAX_SUBJECTS + 1)]
     site.errors = dict.fromkeys([*hosts, SERVICE], socket.EAI_AGAIN)
-    (cause,) = await site.causes_after(4, *hosts)
+    await site.causes_after(4, *hosts)
     (problem,) = parse_report(0, site.report()).problems
     assert len(problem.subjects) == MAX_SUBJECTS
-    assert problem.may_concern(SERVICE)
-    assert not problem.may_concern("other.invalid")
-    assert f" {SERVICE}, " in cause, "an operator of 0.7.0 reads the message"
+    assert SERVICE in problem.subjects
