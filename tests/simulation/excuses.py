@@ -4,6 +4,7 @@ A check calls `journal.excuse(Excuse.NAME)` at the place where it would otherwis
 counts the use, so it changes neither the schedule nor its digest.
 """
 
+from collections.abc import Callable
 from enum import Enum, unique
 from typing import NamedTuple
 
@@ -15,7 +16,9 @@ class Terms(NamedTuple):
     stands_for: str
     """The documented behavior or the injected fault that makes the outcome correct."""
     can_hide_loss: bool
-    """Whether a check would miss a lost record or offset if it applied the excuse too widely."""
+    """Whether a real loss of a record or of a committed offset could look like the accepted outcome."""
+    mutants: tuple[str, ...] = ()
+    """The mutants that cause such an outcome just outside the excuse's limits. An excuse that can hide a loss needs one."""
 
 
 @unique
@@ -280,3 +283,7 @@ class Excuse(Enum):
     def counter(self) -> str:
         """The name under which a run counts the uses."""
         return f"excuse {self.name}"
+
+
+type CountExcuse = Callable[[Excuse], None]
+"""`Journal.excuse`, for a check that has no journal."""

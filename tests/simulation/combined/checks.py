@@ -9,6 +9,8 @@
 | `check_restored_offsets` | a restored offset is committed, clamped to the log end, and not older than the last flush |
 | `check_transactions_finished` | no transaction is unfinished |
 | `check_upload_deadline` | every record below the last stable offset reaches the bucket within the deadline |
+
+A check calls its argument `excuse` for each outcome that only an excuse makes acceptable.
 """
 
 import math
@@ -17,7 +19,15 @@ from collections.abc import Iterable, Iterator, Mapping
 from copy import copy
 from typing import NamedTuple
 
-from tests.simulation.combined.history import GroupPartition, History, Outcome, Replay, Transaction
+from tests.simulation.combined.history import (
+    GroupPartition,
+    History,
+    OffsetCommit,
+    Outcome,
+    Replay,
+    Transaction,
+)
+from tests.simulation.excuses import CountExcuse, Excuse
 from tests.simulation.journal import TopicPartition
 
 Finding = tuple[str, str]
@@ -51,18 +61,15 @@ def check_no_aborted_records(history: History) -> Iterator[Finding]:
             yield "aborted record", f"{position}: {write_id!r}"
 
 
-def check_keys(history: History) -> Iterator[Finding]:
+def check_keys(history: History, excuse: CountExcuse) -> Iterator[Finding]:
     """Compare the last value of each key between the replicas of a log, and with the history."""
     committed = committed_transactions(history)
     first_replays: dict[TopicPartition, tuple[Replay, dict[bytes, bytes]]] = {}
     for replay in history.replays:
         last = {seen.key or b"": seen.value for seen in replay.records}
         values = {key: value for key, value in last.items() if value is not None}
-        allowed = _allowed_values(history, replay, committed)
-        for key in sorted(allowed.keys() | values.keys()):
-            expected = allowed.get(key, [None])
-            if values.get(key) not in expected:
-                yield "wrong value", f"{replay}: {key!r} is {values.get(key)!r}, expected one of {expected}"
+        for text in _wrong_values(history, replay, committed, excuse):
+            yield "wrong value", text
         first, first_values = first_replays.setdefault(replay.log, (replay, values))
         for key in sorted(values.keys() | first_values.keys()):
             if values.get(key) != first_values.get(key):
@@ -70,12 +77,26 @@ def check_keys(history: History) -> Iterator[Finding]:
                 yield "replicas disagree", text
 
 
+def _wrong_values(
+    history: History, replay: Replay, committed: set[Transaction], excuse: CountExcuse
+) -> Iterator[str]:
+    """Describe the keys whose last value in a replay contradicts the history."""
+    values = {seen.key or b"": seen.value for seen in replay.records}
+    allowed = _allowed_values(history, replay, committed)
+    for key in sorted(allowed.keys() | values.keys()):
+        value, expected = values.get(key), allowed.get(key, [None])
+        if value not in expected:
+            yield f"{replay}: {key!r} is {value!r}, expected one of {expected}"
+        elif value != expected[0]:
+            excuse(Excuse.UNKNOWN_OUTCOME)
+
+
 def _allowed_values(
     history: History, replay: Replay, committed: set[Transaction]
 ) -> dict[bytes, list[bytes | None]]:
     """Return the values that each key may have. None stands for a key that is deleted or was never written.
 
-    A key has the value of its last committed write, unless a write with an unknown outcome follows that write.
+    The first value is that of the key's last committed write. The others are those of later writes with an unknown outcome.
     """
     allowed: dict[bytes, list[bytes | None]] = {}
     last_offsets: dict[bytes, int] = {}
@@ -103,7 +124,7 @@ def _allowed_values(
     return allowed
 
 
-def check_transactions_whole(history: History) -> Iterator[Finding]:
+def check_transactions_whole(history: History, excuse: CountExcuse) -> Iterator[Finding]:
     """Check that each replay holds every committed write of its log once, at the acknowledged offset.
 
     A compacted log may lack a tombstone, and a record that a later write of its key may have replaced.
@@ -119,32 +140,32 @@ def check_transactions_whole(history: History) -> Iterator[Finding]:
             offset = offsets.get(write.id)
             if offset is not None and offset != ack.offset:
                 yield "moved", f"{replay} holds {write.id!r} at {offset}, acknowledged at {ack.offset}"
-            if offset is not None or write.transaction not in committed or not replay.covers(ack.offset):
+            is_aborted = write.transaction.outcome is Outcome.ABORTED
+            if offset is not None or is_aborted or not replay.covers(ack.offset):
                 continue
-            if not (replay.compacted and (write.tombstone or allowed[write.key] != [write.value])):
+            if write.transaction not in committed:
+                excuse(Excuse.UNKNOWN_OUTCOME)
+            elif replay.compacted and (write.tombstone or allowed[write.key] != [write.value]):
+                excuse(Excuse.INDEPENDENT_COMPACTION)
+            else:
                 yield "transaction not whole", f"{replay} lacks {write.id!r} at {ack.offset}"
 
 
-def check_bucket_replays(history: History, replays: Iterable[Replay]) -> Iterator[Finding]:
+def check_bucket_replays(
+    history: History, replays: Iterable[Replay], excuse: CountExcuse
+) -> Iterator[Finding]:
     """Apply the checks of a replica to replays of the bucket, and report the first wrong replay of each log."""
     committed = committed_transactions(history)
     reported: set[TopicPartition] = set()
     for replay in replays:
         if replay.log in reported:
             continue
-        values = {seen.key or b"": seen.value for seen in replay.records}
-        allowed = _allowed_values(history, replay, committed)
-        problems = [
-            f"{replay}: {key!r} is {values.get(key)!r}, expected one of {allowed.get(key, [None])}"
-            for key in sorted(allowed.keys() | values.keys())
-            if values.get(key) not in allowed.get(key, [None])
-        ]
+        problems = list(_wrong_values(history, replay, committed, excuse))
         if replay.end_offset is None:
             alone = copy(history)
             alone.replays = [replay]
-            problems += (
-                text for _, text in (*check_no_aborted_records(alone), *check_transactions_whole(alone))
-            )
+            findings = (*check_no_aborted_records(alone), *check_transactions_whole(alone, excuse))
+            problems += (text for _, text in findings)
         if problems:
             reported.add(replay.log)
             yield "wrong value in the bucket", problems[0]
@@ -163,6 +184,7 @@ def check_restored_offsets(
     restored: Mapping[GroupPartition, int],
     ends: Mapping[TopicPartition, int],
     flushed_before: float,
+    excuse: CountExcuse,
 ) -> Iterator[Finding]:
     """Compare the restored offsets with the commits. `ends` has the bucket's end offset of each partition to check."""
     for key in sorted(restored.keys() | history.commits.keys()):
@@ -175,12 +197,21 @@ def check_restored_offsets(
             end = ends[partition]
             matching = [commit for commit in commits if min(commit.offset, end) == offset]
             flushed = [commit for commit in commits if commit.acknowledged_at < flushed_before]
-            newest = max(flushed, key=lambda commit: commit.sent_at, default=None)
             if offset is not None and not matching:
                 yield "wrong restored offset", f"{text}, which is no committed offset clamped to {end}"
-            # Concurrent commits have no known order, so only a commit that ended before `newest` began is older.
-            elif newest is not None and all(commit.acknowledged_at < newest.sent_at for commit in matching):
-                yield "stale restored offset", f"{text}, but {newest} preceded the last completed flush"
+            elif newer := _newer_commit(matching, flushed):
+                yield "stale restored offset", f"{text}, but {newer} preceded the last completed flush"
+            elif _newer_commit(matching, [commit for commit in commits if commit.acknowledged_at < math.inf]):
+                excuse(Excuse.UNFLUSHED_OFFSET)
+
+
+def _newer_commit(matching: list[OffsetCommit], candidates: list[OffsetCommit]) -> OffsetCommit | None:
+    """Return the last candidate if it is certainly newer than all matching commits."""
+    newest = max(candidates, key=lambda commit: commit.sent_at, default=None)
+    # Concurrent commits have no known order, so only a commit that ended before `newest` began is older.
+    if newest is not None and all(commit.acknowledged_at < newest.sent_at for commit in matching):
+        return newest
+    return None
 
 
 def check_transactions_finished(

@@ -364,7 +364,9 @@ class Points(Feature):
             yield from check_share_offsets(
                 self.world.share_groups, promise.share_offsets, restored.share_offsets, ends
             )
-        yield from checks.check_restored_offsets(history, restored.offsets, ends, promise.at)
+        yield from checks.check_restored_offsets(
+            history, restored.offsets, ends, promise.at, self.journal.excuse
+        )
 
     def _check_stored_tails(self, loss: Loss, restored: RestoredCluster) -> Iterator[Finding]:
         """Check that no record of any stored tail is lost, whether or not the last point covers its partition.

@@ -173,7 +173,7 @@ class Records(Feature):
         """See `Feature.check`."""
         history = self.world.history
         yield from checks.check_no_aborted_records(history)
-        yield from checks.check_keys(history)
-        yield from checks.check_transactions_whole(history)
+        yield from checks.check_keys(history, self.journal.excuse)
+        yield from checks.check_transactions_whole(history, self.journal.excuse)
         self.journal.count("records sent", len(history.writes))
         self.journal.count("records acked", sum(write.ack is not None for write in history.writes.values()))

@@ -153,7 +153,7 @@ class Restore(Feature):
         if self._expected:
             run_on_virtual_time(self._restore(findings))
         yield from findings
-        yield from checks.check_bucket_replays(self.world.history, self._replays)
+        yield from checks.check_bucket_replays(self.world.history, self._replays, self.journal.excuse)
 
     async def _restore(self, findings: list[Finding]) -> None:
         bucket = MemoryStore()
@@ -258,7 +258,11 @@ class Restore(Feature):
                 restored |= {(group, partition): offset for partition, offset in offsets.items()}
         self.journal.count("offsets restored", len(restored))
         self.journal.count("offsets clamped", sum(report.clamped for report in plan.groups))
-        return list(checks.check_restored_offsets(history, restored, self._ends, self._flushed_before))
+        return list(
+            checks.check_restored_offsets(
+                history, restored, self._ends, self._flushed_before, self.journal.excuse
+            )
+        )
 
     async def _consume(self, broker: Broker, client: Client, log: TopicPartition) -> None:
         """Read a restored partition with `read_committed`. No acknowledged record may be missing."""

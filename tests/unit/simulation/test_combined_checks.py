@@ -1,10 +1,13 @@
 """Each check of the combined mode accepts a correct history and rejects a wrong one."""
 
+import inspect
+
 import pytest
 from tests.checks.committed_reads import Seen, read_committed
 from tests.simulation.combined import checks
 from tests.simulation.combined.checks import UPLOAD_SLACK_S, ReplicaOffsets, UploadState
 from tests.simulation.combined.history import Ack, History, Outcome, Replay
+from tests.simulation.excuses import Excuse
 
 from strandline_protocol.batch import Record, build_batch
 
@@ -16,6 +19,7 @@ class Scenario:
 
     def __init__(self):
         self.history = History()
+        self.excuses = []
 
     def begin(self, outcome=Outcome.COMMITTED):
         transaction = self.history.begin(f"txn-{len(self.history.transactions)}")
@@ -34,6 +38,8 @@ class Scenario:
         self.history.replays.append(Replay(log, replica, log == COMPACTED, list(records), deleted_below))
 
     def rules(self, check, *arguments):
+        if "excuse" in inspect.signature(check).parameters:
+            arguments = (*arguments, self.excuses.append)
         return [rule for rule, _ in check(self.history, *arguments)]
 
 
@@ -47,6 +53,8 @@ def test_replicas_may_be_compacted_to_different_degrees(run):
     deleted, tombstone = run.write(COMPACTED, 2, key=b"x"), run.write(COMPACTED, 3, key=b"x", tombstone=True)
     run.replay(COMPACTED, old, new, deleted, tombstone)
     run.replay(COMPACTED, new, tombstone)
+    assert run.rules(checks.check_transactions_whole) == []
+    assert run.excuses == [Excuse.INDEPENDENT_COMPACTION] * 2
     run.replay(COMPACTED, new)
     assert run.rules(checks.check_keys) == []
     assert run.rules(checks.check_transactions_whole) == []
@@ -80,6 +88,7 @@ def test_an_unconfirmed_tombstone_may_apply_but_on_all_replicas_or_none(run):
     run.write(COMPACTED, 1, tombstone=True, transaction=run.begin(Outcome.UNKNOWN))
     run.replay(COMPACTED)
     assert run.rules(checks.check_keys) == []
+    assert run.excuses == [Excuse.UNKNOWN_OUTCOME]
     run.replay(COMPACTED, value)
     assert run.rules(checks.check_keys) == ["replicas disagree"]
 
@@ -217,3 +226,11 @@ def test_restored_offsets_are_compared_with_the_commits(run, restored, end, flus
     run.history.add_commit("g", PLAIN, 30, 5.0)
     offsets = {(group, PLAIN): offset for group, offset in restored.items()}
     assert run.rules(checks.check_restored_offsets, offsets, {PLAIN: end}, flushed_before) == rules
+
+
+@pytest.mark.parametrize(("offset", "excuses"), [(20, []), (10, [Excuse.UNFLUSHED_OFFSET])])
+def test_only_an_older_restored_offset_needs_an_excuse(run, offset, excuses):
+    run.history.add_commit("g", PLAIN, 10, 1.0).acknowledged_at = 2.0
+    run.history.add_commit("g", PLAIN, 20, 3.0).acknowledged_at = 4.0
+    assert run.rules(checks.check_restored_offsets, {("g", PLAIN): offset}, {PLAIN: 99}, 2.5) == []
+    assert run.excuses == excuses
