@@ -149,8 +149,6 @@ class AuditLog:
 
         A line that exceeds the limit is counted instead, and the first such line schedules `report_dropped`.
         """
-        if not logger.isEnabledFor(logging.INFO):
-            return False
         now = self._clock.monotonic()
         allowance = self._allowances.get(event, _Allowance(BURST_LINES, now))
         lines = min(BURST_LINES, allowance.lines + (now - allowance.counted_at) * LINES_PER_S)

@@ -16,17 +16,21 @@ from tests.simulation.calm.mutants import CALM_MUTANTS
 from tests.simulation.combined.bucket_mutants import BUCKET_MUTANTS
 from tests.simulation.combined.examples import EXAMPLES
 from tests.simulation.combined.excuse_mutants import EXCUSE_MUTANTS
-from tests.simulation.combined.mode import FEATURES
+from tests.simulation.combined.mode import FEATURES, fixed_schedule
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
 from tests.simulation.combined.rollback_mutants import ROLLBACK_MUTANTS
-from tests.simulation.combined.share_mutants import SHARE_MUTANTS
+from tests.simulation.combined.share_mutants import SHARE_MUTANTS, start_workers
 from tests.simulation.combined.store_mutants import STORE_MUTANTS
 from tests.simulation.combined.tail_mutants import TAIL_MUTANTS
+from tests.simulation.combined.tiering import QUIET_TOPIC
 from tests.simulation.combined.volume_mutants import VOLUME_MUTANTS
 from tests.simulation.modes import MODES, SEEDS_PER_MODE, SEEDS_PER_SERIES
+from tests.simulation.mutant import step
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.schedule import DURATION_S, FAULTS_LEAST, OPERATIONS_LEAST, Schedule
 from tests.simulation.simulation import run_schedule
+
+from strandline_broker import audit
 
 ROOT = Path(__file__).resolve().parents[2]
 SEEDS = {
@@ -154,6 +158,24 @@ def test_a_schedule_fails_with_its_mutant_and_passes_without_it(name: str) -> No
             assert verdict.ok, (schedule.seed, verdict.violations)
             return
     pytest.fail(f"the expected check did not notice that {MUTANTS[name].text}: {result.violations}")
+
+
+def test_a_trace_does_not_change_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The audit log starts a timer when it drops a line, and every timer draws from the loop's random generator."""
+    monkeypatch.setattr(audit, "BURST_LINES", 0)
+    monkeypatch.setattr(audit, "DROP_REPORT_DELAY_S", 0.5)
+    schedule = fixed_schedule(
+        step(1.1, "enable-authorization"),
+        start_workers(),
+        step(3.0, "deny-workers", type="Group", name="queue", lasts=3.0),
+        # Only timers with equal deadlines show a shift of the generator.
+        *(step(6.0, "kill", node=node, down=0.5) for node in range(3)),
+        topics=(QUIET_TOPIC,),
+    )
+    lines: list[str] = []
+    traced = run_schedule(schedule, show=lines.append)
+    assert any('"audit": "dropped"' in line for line in lines)
+    assert traced.digest == run_schedule(schedule).digest
 
 
 @pytest.mark.parametrize("mode", modes(in_slice="combined"))

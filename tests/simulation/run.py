@@ -12,7 +12,6 @@
 
 import argparse
 import contextlib
-import logging
 import subprocess
 import sys
 import time
@@ -121,10 +120,6 @@ def _print_failure(result: Result) -> None:
 def _run_one(seed: int, *, trace: bool) -> int:
     schedule = schedule_of(seed)
     _print_schedule(schedule)
-    if trace:
-        logging.basicConfig(
-            level=logging.INFO, format="             . %(name)s: %(message)s", stream=sys.stdout
-        )
     verdict = run_schedule(schedule, show=print if trace else None)
     _print_verdict(verdict)
     return 0 if verdict.ok else 1

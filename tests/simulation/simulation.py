@@ -7,13 +7,10 @@ against the stored data.
 
 import asyncio
 import contextlib
-import logging
 import random
-import traceback
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
 
 from tests.checks.history import Read
 from tests.harness.mutation.patch_guard import guarded
@@ -37,6 +34,7 @@ from tests.simulation.mirroring.scenario import MirrorScenario
 from tests.simulation.mirroring.schedule import MirrorSchedule
 from tests.simulation.probes import Probes, read_batches
 from tests.simulation.producer import CarelessProducer, IdempotentProducer, Lane, UncleanWriter
+from tests.simulation.product_log import captured_log, place_of
 from tests.simulation.schedule import BROKERS, Schedule
 from tests.simulation.seats import STATE_PARTITIONS
 from tests.simulation.task_order import ORDERED_TASK_GROUPS
@@ -90,7 +88,7 @@ class Verdict:
 def run_schedule(
     schedule: Schedule, *, show: Callable[[str], None] | None = None, halt: bool = False
 ) -> Verdict:
-    """Run one schedule. `show` prints every event as it happens, and `halt` stops at the first violation."""
+    """Run one schedule. `show` prints every event and log line, and `halt` stops at the first violation."""
     with guarded(), no_collections():
         return _run(schedule, show, halt=halt)
 
@@ -99,27 +97,20 @@ def _run(schedule: Schedule, show: Callable[[str], None] | None, *, halt: bool) 
     loop = VirtualLoop(rng=random.Random(f"loop {schedule.seed}"), limit_s=1_000.0)
     journal = Journal(loop.time, show, loop.halt if halt else None)
     simulation = Simulation(loop, journal, schedule)
-    disabled = logging.root.manager.disable
-    if show is None:
-        logging.disable(logging.WARNING)
-    errors = LoggedErrors(journal)
-    logging.root.addHandler(errors)
     try:
         is_mirror = isinstance(schedule, MirrorSchedule)
         timeouts = [] if isinstance(schedule, CalmSchedule) else _SHORT_DEMOTIONS
-        with patched([*alarm_probes(journal), *timeouts, ORDERED_TASK_GROUPS]):
-            simulate(MirrorScenario(loop, journal, schedule).run if is_mirror else simulation.run, loop)
-        if simulation.combined is not None:
-            simulation.combined.check_afterwards()
+        with captured_log(journal):
+            with patched([*alarm_probes(journal), *timeouts, ORDERED_TASK_GROUPS]):
+                simulate(MirrorScenario(loop, journal, schedule).run if is_mirror else simulation.run, loop)
+            if simulation.combined is not None:
+                simulation.combined.check_afterwards()
     except Halted:
         pass
     except (Deadlock, Livelock, OutOfTime) as error:
         journal.violation("stuck", f"{type(error).__name__}: {error}")
     except Exception as error:  # noqa: BLE001  # a schedule that cannot be run to its end is one that failed
-        journal.violation("broken off", f"{error!r} at {_place(error)}")
-    finally:
-        logging.root.removeHandler(errors)
-        logging.disable(disabled)
+        journal.violation("broken off", f"{error!r} at {place_of(error)}")
     for context in loop.failures:
         unhandled = context.get("exception")
         if not isinstance(unhandled, PowerLoss):
@@ -132,37 +123,6 @@ def _run(schedule: Schedule, show: Callable[[str], None] | None, *, halt: bool) 
             journal.violation("unhandled error", f"{context.get('message')}: {what!r}")
     return Verdict(
         schedule.seed, journal.violations, journal.counts, journal.digest(), loop.time(), journal.events
-    )
-
-
-class LoggedErrors(logging.Handler):
-    """Reports an exception in the product's log as a violation, unless the schedule has injected it."""
-
-    def __init__(self, journal: Journal) -> None:
-        super().__init__(logging.ERROR)
-        self._journal = journal
-
-    def emit(self, record: logging.LogRecord) -> None:
-        """See `logging.Handler`."""
-        error = record.exc_info[1] if record.exc_info else None
-        if error is not None and not self._is_injected(error):
-            self._journal.violation("logged error", f"{record.getMessage()}: {error!r} at {_place(error)}")
-        # pytest has formatted the record and keeps it. Its references would keep the run's coroutines alive beyond
-        # `no_collections`, and their finalization would then fail an unrelated test.
-        record.msg, record.args, record.exc_info = record.getMessage(), None, None
-
-    def _is_injected(self, error: BaseException) -> bool:
-        # A timeout, a lost connection and a missing file are OSErrors too, but the product must handle them.
-        if isinstance(error, OSError):
-            return error.errno in self._journal.causes.disk_errnos
-        return isinstance(error, PowerLoss)
-
-
-def _place(error: BaseException) -> str:
-    """Return the innermost source locations of an exception."""
-    frames = traceback.extract_tb(error.__traceback__)
-    return (
-        " from ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in reversed(frames[-4:])) or "?"
     )
 
 
@@ -333,7 +293,7 @@ class Simulation:
             if isinstance(task, asyncio.Task) and task.done() and not task.cancelled():
                 error = task.exception()
                 if error is not None:
-                    self.journal.violation("broken client", f"{client.name}: {error!r} at {_place(error)}")
+                    self.journal.violation("broken client", f"{client.name}: {error!r} at {place_of(error)}")
 
     # -- final checks --
 

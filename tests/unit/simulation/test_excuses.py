@@ -10,7 +10,7 @@ from tests.simulation.combined.points import check_point
 from tests.simulation.combined.restored_cluster import RestoredLog
 from tests.simulation.fetch_errors import check_fetch_error
 from tests.simulation.journal import Journal
-from tests.simulation.simulation import LoggedErrors
+from tests.simulation.product_log import LoggedErrors
 
 from strandline_protocol.errors import ErrorCode
 

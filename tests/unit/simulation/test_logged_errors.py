@@ -1,23 +1,30 @@
-"""The simulator's handler for the errors that the product logs."""
+"""The simulator's handlers for the product's log."""
 
 import logging
 import weakref
 
+import pytest
 from tests.simulation.journal import Journal
-from tests.simulation.simulation import LoggedErrors
+from tests.simulation.product_log import captured_log
+
+logger = logging.getLogger(__name__)
 
 
 def test_a_captured_record_keeps_no_object_of_the_run_alive():
     class DamagedError(Exception):
         pass
 
-    journal, error = Journal(lambda: 0.0, None, None), DamagedError("k-0")
-    record = logging.makeLogRecord(
-        {"msg": "%s is damaged", "args": (error,), "exc_info": (DamagedError, error, None)}
-    )
+    journal, error = Journal(lambda: 0.0), DamagedError("k-0")
+    with captured_log(journal):
+        logger.error("%s is damaged", error, exc_info=error)
     reference = weakref.ref(error)
     del error
-    LoggedErrors(journal).emit(record)
     assert reference() is None
-    assert record.getMessage() == "k-0 is damaged"
-    assert len(journal.violations) == 1
+    assert [violation.rule for violation in journal.violations] == ["logged error"]
+
+
+@pytest.mark.parametrize("show", [None, print])
+def test_the_log_level_does_not_depend_on_the_trace(show):
+    with captured_log(Journal(lambda: 0.0, show)):
+        assert logger.isEnabledFor(logging.INFO)
+        assert not logger.isEnabledFor(logging.DEBUG)
