@@ -28,13 +28,14 @@ import orjson
 from tests.harness.brokers import in_process
 from tests.virtual.memory_store import MemoryStore
 
-from strandline_broker.backup.cuts.messages import Request, Response, Step
+from strandline_broker.backup.cuts.messages import Released, Request, Response, Step
 from strandline_broker.backup.flush_duties import DutyTable
 from strandline_broker.backup.points.attempt import Demands, PointAttempt
 from strandline_broker.monitoring.http import HttpServer
 from strandline_broker.seams.collector import raise_gc_threshold
 from strandline_broker.server import reclaimer
 from strandline_broker.server.broker import Broker
+from strandline_broker.txn.written_topics import WrittenTopics
 from strandline_cluster.bucket.flush import FlushPhase, FlushState, problems
 from strandline_cluster.model import (
     LEASE,
@@ -107,13 +108,17 @@ class _RecordedApi:
         return orjson.loads(b'{"items":[%s],"metadata":%s}' % (items, orjson.dumps(metadata)))
 
 
+_AGREEMENT = memoryview(Response(Released(WrittenTopics(), "")).encode())
+"""These bytes are a successful response to every step."""
+
+
 class _AgreeingLinks:
     """Encodes the requests of a restore point, to which every broker agrees."""
 
     async def send(self, _: int, request: Request) -> Response:
         request.encode()
         await asyncio.sleep(0.001)
-        return Response()
+        return Response.decode(request.step, _AGREEMENT)
 
 
 def _slices(leases: list[BrokerLease], count: int) -> Iterator[Object]:

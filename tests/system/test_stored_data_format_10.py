@@ -26,7 +26,7 @@ from tests.harness.share.share_client import ShareMember, delivered
 from tests.real.archives import read_archive
 from tests.virtual.virtual_run import run_on_virtual_time
 
-from strandline_broker.backup.cuts.messages import Request, Response, Step
+from strandline_broker.backup.cuts.messages import Request, Response, Step, TailCost, TailPartStored
 from strandline_cluster.bucket.flush import parse_annotation
 from strandline_cluster.bucket.restore_points import PointState
 from strandline_tiered.formats.restore_point import load_newest_point, load_parts
@@ -136,7 +136,6 @@ def test_the_annotation_announces_a_tail(files):
 
 def test_the_new_messages_between_brokers_are_read(files):
     request = Request.decode(memoryview(files["encoded/tail-request"]))
-    response = Response.decode(memoryview(files["encoded/tail-response"]))
+    response = Response.decode(Step.COLLECT, memoryview(files["encoded/tail-response"]))
     assert (request.step, len(request.ends)) == (Step.PREPARE_TAIL, 5)
-    assert (response.object_sizes, response.digest, response.delay_ms) == ((5, 6), "digest", 8)
-    assert response.ends == request.ends
+    assert response == Response(TailPartStored({}, request.ends, (5, 6)), TailCost(delay_ms=8))

@@ -18,7 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from strandline_broker.backup.cuts.links import Links
-from strandline_broker.backup.cuts.messages import Request, Response, Step
+from strandline_broker.backup.cuts.messages import Done, Failed, Request, Response, Step
 from strandline_broker.backup.participant import Participant
 from strandline_broker.backup.points.deletions import PinKeeper
 from strandline_broker.backup.tails.leaders import LeaderDigests
@@ -156,7 +156,7 @@ class CutService:
         if request.step is not Step.RENEW:
             return await self.participant.serve(request)
         self.writer.request()
-        return Response()
+        return Response(Done())
 
     async def _scrub_points(self) -> None:
         """Periodically check that a restore could still use the newest point. Only the writer does anything."""
@@ -177,6 +177,6 @@ class CutService:
         if points_of(self._view.state).protects:
             with contextlib.closing(self._open_links()) as links:
                 response = await links.send(writer.leader, Request(Step.RENEW, PointName(0, 0)))
-            if response.error:
+            if isinstance(response.outcome, Failed):
                 return  # the next call repeats the request
         self._reported_repairs = repairs

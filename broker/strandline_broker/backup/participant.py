@@ -31,7 +31,23 @@ import asyncio
 from typing import TYPE_CHECKING, Any, Protocol
 from uuid import UUID
 
-from strandline_broker.backup.cuts.messages import AttemptError, Request, Response, Step
+from strandline_broker.backup.cuts.messages import (
+    AttemptError,
+    Digested,
+    Done,
+    Failed,
+    Held,
+    Outcome,
+    PointPartStored,
+    Prepared,
+    Released,
+    Request,
+    Response,
+    Step,
+    TailCost,
+    TailPartStored,
+    Uploading,
+)
 from strandline_broker.backup.points.part import PointPart
 from strandline_broker.backup.tails.offsets import TailOffsets
 from strandline_broker.backup.tails.part import TailPart
@@ -90,8 +106,8 @@ class Part(Protocol):
         """Return whether a DeleteRecords request may time out unless the attempt ends."""
         ...
 
-    async def store(self) -> Response:
-        """Write to the bucket, and return the last response to Collect. Raises AttemptError, ObjectStoreError."""
+    async def store(self) -> PointPartStored | TailPartStored:
+        """Write to the bucket, and return the outcome of the last Collect. Raises AttemptError, ObjectStoreError."""
         ...
 
 
@@ -107,7 +123,7 @@ class _Attempt:
         """The last step that began."""
         self.slots: dict[PartitionId, Slot[Any]] = {}
         """The assigned partitions of internal topics, with their coordinators."""
-        self.storing: asyncio.Task[Response] | None = None
+        self.storing: asyncio.Task[Outcome] | None = None
         """The task that stores the part, which the first Collect starts."""
         self.timeout: asyncio.TimerHandle | None = None
         """Ends the attempt unless the writer sends another request."""
@@ -157,13 +173,11 @@ class Participant:
         self._reported_delay_ms = 0
 
     async def serve(self, request: Request) -> Response:
-        """Run the requested step, and return its outcome. A step that is out of order gets an error and does not run."""
-        response = await self._serve(request)
+        """Run the requested step, and return the response. A step that is out of order fails without running."""
+        outcome = await self._serve(request)
         if request.name != self._newest_tail:
-            return response
-        return response._replace(
-            delay_ms=self._take_delay_ms(), offsets_bytes=self._tail_offsets.take_used_bytes()
-        )
+            return Response(outcome)
+        return Response(outcome, TailCost(self._take_delay_ms(), self._tail_offsets.take_used_bytes()))
 
     def _take_delay_ms(self) -> int:
         """Return how long commits were delayed since the last call."""
@@ -171,9 +185,9 @@ class Participant:
         delay_ms, self._reported_delay_ms = total_ms - self._reported_delay_ms, total_ms
         return delay_ms
 
-    async def _serve(self, request: Request) -> Response:
+    async def _serve(self, request: Request) -> Outcome:
         if request.step is Step.DIGEST:
-            return Response(digest=await self._digests.of_view())
+            return Digested(await self._digests.of_view())
         attempt = self._attempts.get(request.name)
         if request.step in (Step.PREPARE, Step.PREPARE_TAIL) and request.name > self._newest_prepared:
             attempt = self._begin(request)
@@ -183,7 +197,7 @@ class Participant:
             # Abandon is never the next step, so it is handled here. The writer ignores the error.
             if attempt is not None and request.step is Step.ABANDON:
                 self._end(attempt)
-            return Response(error=f"{_ENDED}, or has restarted")
+            return Failed(f"{_ENDED}, or has restarted")
         if attempt.timeout is not None:
             attempt.timeout.cancel()
         attempt.timeout = asyncio.get_running_loop().call_later(WRITER_TIMEOUT_S, self._end, attempt)
@@ -191,7 +205,7 @@ class Participant:
             return await self._run(attempt, request)
         except AttemptError as error:
             self._end(attempt)
-            return Response(error=str(error))
+            return Failed(str(error))
 
     def _begin(self, prepare: Request) -> _Attempt:
         """Create an attempt, and end those that cannot run beside it."""
@@ -238,11 +252,11 @@ class Participant:
         if attempt.name not in self._attempts:
             raise AttemptError(_ENDED)
 
-    async def _run(self, attempt: _Attempt, request: Request) -> Response:
+    async def _run(self, attempt: _Attempt, request: Request) -> Outcome:
         match request.step:
             case Step.PREPARE | Step.PREPARE_TAIL:
                 await self._prepare(attempt, request)
-                return Response(attempt.part.partitions.uncovered)
+                return Prepared(attempt.part.partitions.uncovered)
             case Step.HOLD:
                 return await self._hold()
             case Step.OFFSETS:
@@ -253,12 +267,10 @@ class Participant:
                 self._release(attempt)
                 now_ms = self._clock.now_ms()
                 written = merged(shard.written_topics(now_ms) for shard in self._transactions.shards())
-                return Response(
-                    digest=await self._digests.of_view() if attempt.is_tail else "", written=written
-                )
+                return Released(written, await self._digests.of_view() if attempt.is_tail else "")
             case _:
                 return await self._collect(attempt)
-        return Response()
+        return Done()
 
     async def _prepare(self, attempt: _Attempt, request: Request) -> None:
         """Freeze the assigned partitions.
@@ -279,7 +291,7 @@ class Participant:
             await pacer.advance()
             self._check_running(attempt)
 
-    async def _hold(self) -> Response:
+    async def _hold(self) -> Held:
         """Park new commits and wait for the markers of earlier ones. Return the partitions that still lack a marker."""
         transactions, clock = self._transactions, self._clock
         transactions.commit_pause.begin(PAUSE_LIMIT_S)
@@ -296,7 +308,7 @@ class Participant:
         for partition in sorted(unmarked):
             for key in self._ids_of(partition):
                 uncovered[key] = "a commit marker is missing"
-        return Response(uncovered)
+        return Held(uncovered)
 
     def _has_unmarked_commit_after(self, time_ms: int) -> bool:
         return any(
@@ -332,7 +344,7 @@ class Participant:
             )
         _check_coordinators(attempt)
 
-    async def _collect(self, attempt: _Attempt) -> Response:
+    async def _collect(self, attempt: _Attempt) -> Outcome:
         """Start storing this broker's part, unless an earlier Collect has done so, and wait briefly for the result.
 
         The attempt ends once the result is known. Until then, the response tells the writer to repeat the step.
@@ -344,20 +356,18 @@ class Participant:
         if not attempt.storing.done():
             # If the point needs an uncovered partition, the writer ends the attempt before more logs roll in vain.
             part = attempt.part
-            return Response(
-                part.partitions.uncovered, is_pending=True, blocks_deletion=part.blocks_deletion()
-            )
+            return Uploading(part.partitions.uncovered, part.blocks_deletion())
         self._end(attempt)
         return attempt.storing.result()
 
 
-async def _store(part: Part) -> Response:
+async def _store(part: Part) -> Outcome:
     try:
         return await part.store()
     except AttemptError as error:
-        return Response(error=str(error))
+        return Failed(str(error))
     except ObjectStoreError as error:
-        return Response(error=f"it cannot write to the bucket: {error}")
+        return Failed(f"it cannot write to the bucket: {error}")
 
 
 def _check_coordinators(attempt: _Attempt) -> None:

@@ -1,7 +1,6 @@
 """DeleteRecords waits for a restore point, and postpones it once if a long transaction blocks the point."""
 
 import asyncio
-import json
 
 import pytest
 from tests.harness.brokers.in_process import now, until
@@ -9,7 +8,6 @@ from tests.harness.points.cluster import Failing, source
 from tests.harness.txn.cluster import leader_of
 
 from strandline_broker.backup.cuts.frozen import MAX_BLOCKED_DELETION_S
-from strandline_broker.backup.cuts.messages import Response
 
 
 async def start_point(cluster):
@@ -71,12 +69,6 @@ async def test_repeated_deletions_postpone_each_point_once_and_leave_it_complete
             assert not cluster.state.uncovered
         # The deletion of `d` came after the last point.
         assert (await cluster.restore()).values("t", index) == [b"d", b"first", b"second", b"first"]
-
-
-def test_a_response_of_an_earlier_version_blocks_no_deletion():
-    fields = json.loads(Response(is_pending=True, blocks_deletion=True).encode())
-    assert fields.pop("blocksDeletion")
-    assert Response.decode(memoryview(json.dumps(fields).encode())) == Response({}, is_pending=True)
 
 
 async def test_delete_records_does_not_shorten_the_wait_for_a_failing_bucket(tmp_path):

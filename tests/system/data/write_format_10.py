@@ -17,7 +17,7 @@ from tests.harness.txn.cluster import leader_of
 from tests.system.data.write_format_6 import pack, write_files
 from tests.virtual.virtual_run import run_on_virtual_time
 
-from strandline_broker.backup.cuts.messages import Request, Response, Step
+from strandline_broker.backup.cuts.messages import Request, Response, Step, TailCost, TailPartStored
 from strandline_tiered.formats.keys import TAIL_SUFFIX
 from strandline_tiered.formats.restore_point import load_newest_point
 from strandline_tiered.tails.chain import load_chain, load_tail
@@ -96,7 +96,7 @@ async def encoded_values(cluster):
     chain = await load_chain(cluster.memory, cluster.cluster_id, point.name)
     tail = await load_tail(cluster.memory, cluster.cluster_id, chain.heads[-1].name)
     request = Request(Step.PREPARE_TAIL, tail.head.name, {}, 1000, point.name, ends=tail.ends)
-    response = Response(ends=tail.ends, object_sizes=(5, 6), digest="digest", delay_ms=8)
+    response = Response(TailPartStored({}, tail.ends, (5, 6)), TailCost(delay_ms=8))
     return {
         "point-state.json": cluster.three.made.controller.view.state.restore_point.encode(),
         "tail-request": request.encode(),

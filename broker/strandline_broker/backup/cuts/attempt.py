@@ -15,7 +15,18 @@ from collections.abc import Mapping
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.backup.cuts.messages import AttemptError, Request, Response, Step
+from strandline_broker.backup.cuts.messages import (
+    AttemptError,
+    Coverage,
+    Failed,
+    Outcome,
+    PartStored,
+    Released,
+    Request,
+    Response,
+    Step,
+    Uploading,
+)
 from strandline_broker.txn.written_topics import WrittenTopics, merged
 from strandline_cluster.bucket.flush import describe, is_opted_out
 from strandline_cluster.model import NO_LEADER, PARTITION_SET, SLICE_SIZE, PartitionSet
@@ -26,7 +37,7 @@ from strandline_tiered.formats.restore_point import PartitionId, PointTopic
 from strandline_tiered.formats.uncovered import OFFLINE, Uncovered
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Collection, Iterable, Iterator
+    from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
     from uuid import UUID
 
     from strandline_broker.backup.cuts.links import Links
@@ -43,7 +54,6 @@ ON_PURPOSE = frozenset((Uncovered.OPTED_OUT, Uncovered.FOLLOWING))
 
 A topic that a mirror is filling is left out, because a restore aborts open transactions that its source may still commit.
 """
-_NOTHING_KNOWN = WrittenTopics(since_ms=1 << 62)
 # Partitions that are encoded into requests before other tasks get a turn.
 _ENCODED_PER_STEP = 1_000
 
@@ -95,12 +105,25 @@ class CutAttempt(ABC):
     """
 
     def __init__(
-        self, name: PointName, links: Links, view: ClusterView, known_topics: Mapping[UUID, PointTopic]
+        self,
+        name: PointName,
+        links: Links,
+        view: ClusterView,
+        known_topics: Mapping[UUID, PointTopic],
+        *,
+        yields_to_deletion: bool,
+        on_uploading: Callable[[], None],
     ) -> None:
-        """`known_topics` must be in the result even if their PartitionSets have vanished (invariant 5)."""
+        """`known_topics` must be in the result even if their PartitionSets have vanished (invariant 5).
+
+        With `yields_to_deletion`, `collect` raises BlockedDeletionError if a DeleteRecords request is blocked.
+        `on_uploading` is called about once a second while brokers upload. It may raise AttemptError to end the attempt.
+        """
         self.name = name
         self._links = links
         self._view = view
+        self._yields_to_deletion = yields_to_deletion
+        self._on_uploading = on_uploading
         self.topics = dict(known_topics)
         self.uncovered: dict[PartitionId, str] = {}
         self._reported_ends: dict[PartitionId, LogEnd] = {}
@@ -119,6 +142,10 @@ class CutAttempt(ABC):
     def _check_uncovered(self, reasons: Mapping[PartitionId, str]) -> None:
         """Raise AttemptError if one of these partitions must be covered."""
 
+    @abstractmethod
+    def _note_response(self, broker_id: int, response: Response) -> None:
+        """Keep what a response adds to the point or tail. This is also called if the step has failed on any broker."""
+
     def _reason_to_skip(self, key: PartitionId) -> str:
         """Return why a partition that has a leader cannot be covered, or an empty string."""
         return ""
@@ -130,9 +157,6 @@ class CutAttempt(ABC):
             for (topic_id, index), reason in self.uncovered.items()
             if reason not in ON_PURPOSE and topic_id in self.names
         }
-
-    def _check_responses(self, responses: Mapping[int, Response]) -> None:  # noqa: B027 - a point needs no check
-        """Examine the responses to a step, by broker id, before their errors are raised. Raises AttemptError."""
 
     @property
     def ends(self) -> dict[PartitionId, LogEnd]:
@@ -147,8 +171,8 @@ class CutAttempt(ABC):
             await self._prepare()
             for step in (Step.HOLD, Step.OFFSETS, Step.CUT):
                 await self._send_step(step, self.brokers)
-            responses = await self._send_step(Step.RELEASE, self.brokers)
-            self.written = merged(response.written or _NOTHING_KNOWN for response in responses.values())
+            outcomes = await self._send_step(Step.RELEASE, self.brokers)
+            self.written = merged(map(_written_topics, outcomes.values()))
             self._check_uncovered(self.uncovered)
 
     async def collect(self) -> None:
@@ -167,8 +191,8 @@ class CutAttempt(ABC):
             responses = await asyncio.gather(
                 *(self._links.send(broker_id, request) for broker_id in self.brokers)
             )
-            with contextlib.suppress(AttemptError):  # The first error is the cause.
-                self._check_responses(dict(zip(self.brokers, responses, strict=True)))
+            for broker_id, response in zip(self.brokers, responses, strict=True):
+                self._note_response(broker_id, response)
             raise
 
     def _exclusion_of(self, part: PartitionSet) -> str:
@@ -289,23 +313,26 @@ class CutAttempt(ABC):
         """Repeat Collect until every broker has stored its part. Raises AttemptError."""
         pending: Collection[int] = self.brokers
         while pending:
-            responses = await self._send_step(Step.COLLECT, pending)
-            for response in responses.values():
-                self._reported_ends.update(response.ends)
-            pending = [broker_id for broker_id, response in responses.items() if response.is_pending]
-            self._on_collected(responses)
+            outcomes = await self._send_step(Step.COLLECT, pending)
+            pending = []
+            for broker_id, outcome in outcomes.items():
+                if isinstance(outcome, PartStored):
+                    self._reported_ends.update(outcome.ends)
+                    continue
+                assert isinstance(outcome, Uploading), "Collect has no other outcome"
+                if outcome.blocks_deletion and self._yields_to_deletion:
+                    raise BlockedDeletionError(f"it blocks a DeleteRecords request on broker {broker_id}")
+                pending.append(broker_id)
+            if pending:
+                self._on_uploading()
 
-    @abstractmethod
-    def _on_collected(self, responses: Mapping[int, Response]) -> None:
-        """Handle the successful responses to one round of Collect. Raises AttemptError to end the attempt."""
-
-    async def _send_step(self, step: Step, brokers: Iterable[int]) -> dict[int, Response]:
+    async def _send_step(self, step: Step, brokers: Iterable[int]) -> dict[int, Outcome]:
         return await self._exchange(dict.fromkeys(brokers, Request(step, self.name)))
 
-    async def _exchange(self, requests: Mapping[int, Request]) -> dict[int, Response]:
-        """Send each broker its request concurrently, and return the responses by broker id.
+    async def _exchange(self, requests: Mapping[int, Request]) -> dict[int, Outcome]:
+        """Send each broker its request concurrently, and return the outcomes by broker id.
 
-        The partitions that a response reports as uncovered are added to `uncovered`. Raises AttemptError if a broker
+        The partitions that an outcome reports as uncovered are added to `uncovered`. Raises AttemptError if a broker
         fails, or if the cut needs one of those partitions.
         """
 
@@ -322,16 +349,22 @@ class CutAttempt(ABC):
             sends.append(send(broker_id, earlier_partitions))
             earlier_partitions += len(request.assigned)
         responses = dict(zip(requests, await asyncio.gather(*sends), strict=True))
-        self._check_responses(responses)
         for broker_id, response in responses.items():
-            if response.error:
-                raise AttemptError(f"broker {broker_id} failed, because {response.error}")
-        for response in responses.values():
-            # Each response to Collect repeats the partitions of the earlier ones.
-            self._leave_uncovered(
-                {key: reason for key, reason in response.uncovered.items() if key not in self.uncovered}
-            )
-        return responses
+            self._note_response(broker_id, response)
+        outcomes = {broker_id: response.outcome for broker_id, response in responses.items()}
+        self._check_outcomes(outcomes)
+        return outcomes
+
+    def _check_outcomes(self, outcomes: Mapping[int, Outcome]) -> None:
+        for broker_id, outcome in outcomes.items():
+            if isinstance(outcome, Failed):
+                raise AttemptError(f"broker {broker_id} failed, because {outcome.reason}")
+        for outcome in outcomes.values():
+            if isinstance(outcome, Coverage):
+                # Each outcome of Collect repeats the partitions of the earlier ones.
+                self._leave_uncovered(
+                    {key: reason for key, reason in outcome.uncovered.items() if key not in self.uncovered}
+                )
 
     def _leave_uncovered(self, reasons: Mapping[PartitionId, str]) -> None:
         """Leave partitions uncovered. Raises AttemptError if the cut needs one of them."""
@@ -363,3 +396,8 @@ class CutAttempt(ABC):
             if reason != Uncovered.OPTED_OUT and self.needs_topic(topic_id):
                 names.setdefault(reason, []).append((self.topics[topic_id].name, index))
         return [describe(reason, partitions) for reason, partitions in names.items()]
+
+
+def _written_topics(outcome: Outcome) -> WrittenTopics:
+    assert isinstance(outcome, Released), "Release has no other outcome"
+    return outcome.written

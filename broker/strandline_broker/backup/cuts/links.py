@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from strandline_broker.backup.cuts.messages import Request, Response
+from strandline_broker.backup.cuts.messages import Failed, Request, Response
 from strandline_broker.net.peers import PeerError
 from strandline_protocol.apis import CUT_KEY
 from strandline_protocol.errors import DecodeError
@@ -33,7 +33,7 @@ class Links:
         self._connections: dict[int, PeerConnection] = {}
 
     async def send(self, broker_id: int, request: Request) -> Response:
-        """Return a broker's response. A failure to reach the broker becomes the response's `error`."""
+        """Return a broker's response. A failure to reach the broker becomes the outcome `Failed`."""
         if broker_id == self._own_id:
             return await self._serve(request)
         encoded = request.encode()
@@ -42,9 +42,9 @@ class Links:
                 if broker_id not in self._connections:
                     self._connections[broker_id] = await self._connect(broker_id)
                 body = await self._connections[broker_id].request(CUT_KEY, 0, encoded)
-            return Response.decode(body)
+            return Response.decode(request.step, body)
         except PeerError, TimeoutError, DecodeError:
-            return Response(error="it does not respond")
+            return Response(Failed("it does not respond"))
 
     def close(self) -> None:
         """Close the connections. The next request opens a new one."""

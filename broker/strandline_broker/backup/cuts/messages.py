@@ -2,14 +2,15 @@
 
 One broker, the *writer*, takes a *cut* for either by sending a series of steps to all partition leaders. One such series
 is an *attempt*, and `participant` explains what each step does. A step travels as a `Request` and is answered with a
-`Response`. Both are JSON objects in a Kafka frame with Strandline's own API key, `CUT_KEY`, which only the inter-broker
-listener serves.
+`Response`, whose *outcome* has its own type for each step. Both are JSON objects in a Kafka frame with Strandline's own
+API key, `CUT_KEY`, which only the inter-broker listener serves.
 """
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from enum import StrEnum
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, assert_never
 from uuid import UUID
 
 import orjson
@@ -132,76 +133,186 @@ class Request(NamedTuple):
             raise DecodeError(f"malformed cut request: {error!r}") from error
 
 
-class Response(NamedTuple):
-    """The outcome of a step."""
+@dataclass(frozen=True, slots=True)
+class Done:
+    """The outcome of Offsets, Cut and Renew."""
 
-    uncovered: Mapping[PartitionId, str] = MappingProxyType({})
+
+@dataclass(frozen=True, slots=True)
+class Failed:
+    """The outcome of any step that has failed."""
+
+    reason: str
+    """A clause that fits after "because"."""
+
+
+@dataclass(frozen=True, slots=True)
+class Coverage:
+    """The base of the outcomes that report partitions."""
+
+    uncovered: Mapping[PartitionId, str]
     """The partitions that the cut cannot cover, each with the reason."""
-    is_pending: bool = False
-    """Whether Collect must be repeated, because uploads continue."""
-    error: str = ""
-    """Why the step failed, or an empty string."""
-    blocks_deletion: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared(Coverage):
+    """The outcome of Prepare and PrepareTail. The partitions that are not uncovered are frozen."""
+
+
+@dataclass(frozen=True, slots=True)
+class Held(Coverage):
+    """The outcome of Hold. The uncovered partitions lack a commit marker, and may have other leaders."""
+
+
+@dataclass(frozen=True, slots=True)
+class Released:
+    """The outcome of Release."""
+
+    written: WrittenTopics
+    """The topics that the broker's transactions have written."""
+    digest: str
+    """The digest of the broker's view. It is empty for a point, and if the view is frozen."""
+
+
+@dataclass(frozen=True, slots=True)
+class Digested:
+    """The outcome of Digest."""
+
+    digest: str
+    """The digest of the broker's view. It is empty if the view is frozen."""
+
+
+@dataclass(frozen=True, slots=True)
+class Uploading(Coverage):
+    """The outcome of a Collect that the writer must repeat, because uploads continue."""
+
+    blocks_deletion: bool
     """Whether a DeleteRecords request may time out unless the attempt ends."""
-    ends: LogEnds = MappingProxyType({})
-    """After the last Collect, where the covered partitions end."""
-    object_sizes: tuple[int, ...] = ()
-    """After a tail's last Collect, the sizes of the broker's `.batches` objects."""
-    digest: str = ""
-    """After a tail's Release or Digest, the digest of the broker's view. It is empty if that view is frozen."""
+
+
+@dataclass(frozen=True, slots=True)
+class PartStored(Coverage):
+    """The base of the outcomes of the last Collect."""
+
+    ends: LogEnds
+    """Where the covered partitions end. A point has them only with `Request.wants_ends`."""
+
+
+@dataclass(frozen=True, slots=True)
+class PointPartStored(PartStored):
+    """The outcome of a point's last Collect."""
+
+    pieces: tuple[PiecesRef, ...]
+    """The pieces of the covered partitions."""
+    replaced: frozenset[PartitionId]
+    """The partitions in which an election has replaced records of the last tail."""
+
+
+@dataclass(frozen=True, slots=True)
+class TailPartStored(PartStored):
+    """The outcome of a tail's last Collect."""
+
+    object_sizes: tuple[int, ...]
+    """The sizes of the broker's `.batches` objects, of which it has at least one."""
+
+
+type Outcome = (
+    Done | Failed | Prepared | Held | Released | Digested | Uploading | PointPartStored | TailPartStored
+)
+
+
+class TailCost(NamedTuple):
+    """What a tail has cost a broker since its last response. The writer takes expensive tails less often."""
+
     delay_ms: int = 0
-    """For a tail, how long its pause has delayed commits since the broker's last response."""
+    """How long the pause has delayed commits."""
     offsets_bytes: int = 0
-    """For a tail, the size of the snapshots of offsets that the broker has prepared since its last response."""
-    written: WrittenTopics | None = None
-    """After Release, the topics that the broker's transactions have written."""
-    pieces: tuple[PiecesRef, ...] = ()
-    """After a point's last Collect, the pieces of the covered partitions."""
-    replaced: frozenset[PartitionId] = frozenset()
-    """After a point's last Collect, the partitions in which an election has replaced records of the last tail."""
+    """The size of the snapshots of offsets that the broker has prepared."""
+
+
+class Response(NamedTuple):
+    """A broker's response to a step."""
+
+    outcome: Outcome
+    cost: TailCost = TailCost()
+    """Any step of a tail can have a cost, even if it fails."""
 
     def encode(self) -> bytes:
-        """Return the response's body."""
+        """Return the response's body. All outcomes share one JSON object, whose first four fields are always present."""
+        outcome = self.outcome
         return orjson.dumps(
             {
-                "uncovered": group_by_reason(self.uncovered),
-                "pending": self.is_pending,
-                "error": self.error,
-                "blocksDeletion": self.blocks_deletion,
-                **_those_set(
-                    ends=ends_to_json(self.ends),
-                    objectSizes=self.object_sizes,
-                    digest=self.digest,
-                    delayMs=self.delay_ms,
-                    offsetsBytes=self.offsets_bytes,
-                    written=self.written and [self.written.since_ms, *self.written.topic_ids],
-                    pieces=refs_to_json(self.pieces),
-                    replaced=partitions_to_json(self.replaced),
-                ),
+                "uncovered": group_by_reason(outcome.uncovered) if isinstance(outcome, Coverage) else {},
+                "pending": isinstance(outcome, Uploading),
+                "error": outcome.reason if isinstance(outcome, Failed) else "",
+                "blocksDeletion": isinstance(outcome, Uploading) and outcome.blocks_deletion,
+                **_those_set(**_further_fields(outcome, self.cost)),
             }
         )
 
     @classmethod
-    def decode(cls, body: memoryview) -> Response:
-        """Decode a response's body. Raises DecodeError."""
+    def decode(cls, step: Step, body: memoryview) -> Response:
+        """Decode the body of a response to `step`. Raises DecodeError."""
         try:
             fields = orjson.loads(body)
-            return cls(
-                uncovered=reasons_of(fields["uncovered"]),
-                is_pending=bool(fields["pending"]),
-                error=str(fields["error"]),
-                blocks_deletion=bool(fields.get("blocksDeletion")),
-                ends=ends_of(fields.get("ends", {})),
-                object_sizes=tuple(map(int, fields.get("objectSizes", ()))),
-                digest=str(fields.get("digest", "")),
-                delay_ms=int(fields.get("delayMs", 0)),
-                offsets_bytes=int(fields.get("offsetsBytes", 0)),
-                written=_written_of(*fields["written"]) if "written" in fields else None,
-                pieces=refs_of(fields.get("pieces", ())),
-                replaced=partitions_of(fields.get("replaced", {})),
-            )
+            cost = TailCost(int(fields.get("delayMs", 0)), int(fields.get("offsetsBytes", 0)))
+            return cls(_outcome_of(step, fields), cost)
         except _MALFORMED as error:
-            raise DecodeError(f"malformed cut response: {error!r}") from error
+            raise DecodeError(f"malformed response to {step}: {error!r}") from error
+
+
+def _further_fields(outcome: Outcome, cost: TailCost) -> dict[str, Any]:
+    costs = {"delayMs": cost.delay_ms, "offsetsBytes": cost.offsets_bytes}
+    match outcome:
+        case Released(written, digest):
+            return {"digest": digest, **costs, "written": [written.since_ms, *written.topic_ids]}
+        case Digested(digest):
+            return {"digest": digest, **costs}
+        case PointPartStored(ends=ends, pieces=pieces, replaced=replaced):
+            return {
+                "ends": ends_to_json(ends),
+                **costs,
+                "pieces": refs_to_json(pieces),
+                "replaced": partitions_to_json(replaced),
+            }
+        case TailPartStored(ends=ends, object_sizes=object_sizes):
+            return {"ends": ends_to_json(ends), "objectSizes": object_sizes, **costs}
+        case Done() | Failed() | Prepared() | Held() | Uploading():
+            return costs
+        case _:
+            assert_never(outcome)
+
+
+def _outcome_of(step: Step, fields: Mapping[str, Any]) -> Outcome:
+    if fields["error"]:
+        return Failed(str(fields["error"]))
+    match step:
+        case Step.PREPARE | Step.PREPARE_TAIL:
+            return Prepared(reasons_of(fields["uncovered"]))
+        case Step.HOLD:
+            return Held(reasons_of(fields["uncovered"]))
+        case Step.RELEASE:
+            return Released(_written_of(*fields["written"]), str(fields.get("digest", "")))
+        case Step.DIGEST:
+            return Digested(str(fields.get("digest", "")))
+        case Step.COLLECT:
+            return _outcome_of_collect(fields)
+        case Step.OFFSETS | Step.CUT | Step.ABANDON | Step.RENEW:
+            return Done()
+        case _:
+            assert_never(step)
+
+
+def _outcome_of_collect(fields: Mapping[str, Any]) -> Uploading | PointPartStored | TailPartStored:
+    uncovered = reasons_of(fields["uncovered"])
+    if fields["pending"]:
+        return Uploading(uncovered, bool(fields["blocksDeletion"]))
+    ends = ends_of(fields.get("ends", {}))
+    if "objectSizes" in fields:
+        return TailPartStored(uncovered, ends, tuple(map(int, fields["objectSizes"])))
+    return PointPartStored(
+        uncovered, ends, refs_of(fields.get("pieces", ())), partitions_of(fields.get("replaced", {}))
+    )
 
 
 def _written_of(since_ms: int, *topic_ids: str) -> WrittenTopics:

@@ -14,9 +14,9 @@ depends on the partition:
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.backup.cuts.attempt import ON_PURPOSE, BlockedDeletionError, CutAttempt
+from strandline_broker.backup.cuts.attempt import ON_PURPOSE, CutAttempt
 from strandline_broker.backup.cuts.lags import find_splits
-from strandline_broker.backup.cuts.messages import AttemptError, Request, Response
+from strandline_broker.backup.cuts.messages import AttemptError, PointPartStored, Request, Response
 from strandline_tiered.formats.point_pieces import by_partition
 from strandline_tiered.formats.restore_point import PartitionId, PointTopic
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from strandline_broker.backup.cuts.lags import Start
-    from strandline_broker.backup.cuts.messages import Links
+    from strandline_broker.backup.cuts.links import Links
     from strandline_cluster.views.view import ClusterView
     from strandline_tiered.formats.point_pieces import PiecesRef
 
@@ -59,18 +59,19 @@ class PointAttempt(CutAttempt):
         yields_to_deletion: bool,
         on_uploading: Callable[[], None] = lambda: None,
     ) -> None:
-        """`prepare` is the first step, without the assigned partitions, and with the ends and pieces of all partitions.
-
-        With `yields_to_deletion`, `collect` raises BlockedDeletionError if a DeleteRecords request is blocked.
-        `on_uploading` is called about once a second while brokers upload. It may raise AttemptError to end the attempt.
-        """
-        super().__init__(prepare.name, links, view, known_topics)
+        """`prepare` is the first step, with the ends and pieces of all partitions, but without assigned ones."""
+        super().__init__(
+            prepare.name,
+            links,
+            view,
+            known_topics,
+            yields_to_deletion=yields_to_deletion,
+            on_uploading=on_uploading,
+        )
         self._prepare_template = prepare
         self._demands = demands
         self._pieces: list[PiecesRef] = []
         self._replaced: set[PartitionId] = set()
-        self._yields_to_deletion = yields_to_deletion
-        self._on_uploading = on_uploading
 
     def _prepare_request(self, assigned: Mapping[PartitionId, int]) -> Request:
         template = self._prepare_template
@@ -90,14 +91,10 @@ class PointAttempt(CutAttempt):
         if descriptions:
             raise CoverageError(descriptions[0])
 
-    def _on_collected(self, responses: Mapping[int, Response]) -> None:
-        for broker_id, response in responses.items():
-            self._pieces += response.pieces
-            self._replaced |= response.replaced
-            if response.blocks_deletion and self._yields_to_deletion:
-                raise BlockedDeletionError(f"it blocks a DeleteRecords request on broker {broker_id}")
-        if any(response.is_pending for response in responses.values()):
-            self._on_uploading()
+    def _note_response(self, broker_id: int, response: Response) -> None:
+        if isinstance(response.outcome, PointPartStored):
+            self._pieces += response.outcome.pieces
+            self._replaced |= response.outcome.replaced
 
     @property
     def pieces(self) -> dict[PartitionId, tuple[PiecesRef, ...]]:

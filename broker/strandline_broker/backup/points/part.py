@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Any
 
-from strandline_broker.backup.cuts.messages import Request, Response
+from strandline_broker.backup.cuts.messages import PointPartStored, Request
 from strandline_broker.backup.offset_snapshots import Capture
 from strandline_broker.backup.points.partitions import PointPartitions
 from strandline_tiered.formats.keys import OffsetsName
@@ -41,7 +41,7 @@ class PointPart:
         """See `participant.Part`."""
         return self.partitions.blocks_deletion()
 
-    async def store(self) -> Response:
+    async def store(self) -> PointPartStored:
         """Upload the partitions, and store the part."""
         prepare, partitions = self._prepare, self.partitions
         snapshots = {}
@@ -54,7 +54,7 @@ class PointPart:
         key_in_bucket = prepare.name.part_key(self._tiering.cluster_id, self._broker_id)
         part = encode_part(prepare.name, prepare.stored, partitions.covered, snapshots)
         await put_verified(self._tiering.store, key_in_bucket, part)
-        return Response(
+        return PointPartStored(
             partitions.uncovered,
             ends=partitions.ends if prepare.wants_ends else {},
             pieces=tuple(partitions.pieces),

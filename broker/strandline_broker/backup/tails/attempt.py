@@ -8,9 +8,17 @@ import itertools
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from strandline_broker.backup.cuts.attempt import ON_PURPOSE, BlockedDeletionError, CutAttempt
+from strandline_broker.backup.cuts.attempt import ON_PURPOSE, CutAttempt
 from strandline_broker.backup.cuts.lags import LEFT_OUT, UNTIL_NEXT_POINT, carry_forward, find_splits
-from strandline_broker.backup.cuts.messages import AttemptError, Request, Response, Step
+from strandline_broker.backup.cuts.messages import (
+    AttemptError,
+    Digested,
+    Released,
+    Request,
+    Response,
+    Step,
+    TailPartStored,
+)
 from strandline_broker.backup.tails.leaders import may_skip_list, registered_brokers
 from strandline_tiered.formats.keys import PointName
 from strandline_tiered.formats.lags import is_whole
@@ -54,10 +62,15 @@ class TailAttempt(CutAttempt):
         """`interval_ms` is the interval between tails, into which a backlog must fit.
 
         Without `accepts_brief_lags`, the attempt raises BriefLagError instead of beginning such a lag.
-        With `yields_to_deletion`, `collect` raises BlockedDeletionError if a DeleteRecords request is blocked.
-        `on_uploading` is called about once a second while brokers upload. It may raise AttemptError.
         """
-        super().__init__(name, links, view, chain.start.topics)
+        super().__init__(
+            name,
+            links,
+            view,
+            chain.start.topics,
+            yields_to_deletion=yields_to_deletion,
+            on_uploading=on_uploading,
+        )
         # The chain may move to a newer point during the attempt, so these are read once.
         self._start = chain.start
         self._point = chain.point
@@ -67,8 +80,6 @@ class TailAttempt(CutAttempt):
         self._purged_ids = view.purged_ids
         self._registered_brokers = registered_brokers(view)
         self._digests = digests
-        self._yields_to_deletion = yields_to_deletion
-        self._on_uploading = on_uploading
         self._released_digests: dict[int, str] = {}
         self._object_sizes: dict[int, tuple[int, ...]] = {}
         self._delays_ms: Counter[int] = Counter()
@@ -121,14 +132,14 @@ class TailAttempt(CutAttempt):
             if is_new and reason in _BRIEF_REASONS and not self._accepts_brief_lags:
                 raise BriefLagError(f"{self.names[topic_id]}, partition {index}: {reason}")
 
-    def _check_responses(self, responses: Mapping[int, Response]) -> None:
-        for broker_id, response in responses.items():
-            self._delays_ms[broker_id] += response.delay_ms
-            self._offsets_bytes[broker_id] += response.offsets_bytes
-            if response.digest:
-                self._released_digests[broker_id] = response.digest
-            if response.object_sizes:
-                self._object_sizes[broker_id] = response.object_sizes
+    def _note_response(self, broker_id: int, response: Response) -> None:
+        outcome, cost = response
+        self._delays_ms[broker_id] += cost.delay_ms
+        self._offsets_bytes[broker_id] += cost.offsets_bytes
+        if isinstance(outcome, Released | Digested) and outcome.digest:
+            self._released_digests[broker_id] = outcome.digest
+        elif isinstance(outcome, TailPartStored):
+            self._object_sizes[broker_id] = outcome.object_sizes
 
     async def _verify(self) -> None:
         """List the PartitionSets only if the brokers' digests cannot rule out a new leader or a new topic."""
@@ -163,13 +174,6 @@ class TailAttempt(CutAttempt):
                 await self._send_step(Step.DIGEST, brokers)
         except AttemptError, TimeoutError:
             self._links.close()  # A connection is broken, or still owes its response.
-
-    def _on_collected(self, responses: Mapping[int, Response]) -> None:
-        for broker_id, response in responses.items():
-            if response.blocks_deletion and self._yields_to_deletion:
-                raise BlockedDeletionError(f"it blocks a DeleteRecords request on broker {broker_id}")
-        if any(response.is_pending for response in responses.values()):
-            self._on_uploading()
 
     def result(self, taken_at_ms: int) -> StoredTail:
         """Return the tail."""

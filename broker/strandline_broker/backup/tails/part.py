@@ -25,7 +25,7 @@ from strandline_broker.backup.cuts.frozen import (
     log_start_of,
 )
 from strandline_broker.backup.cuts.lags import BACKLOG
-from strandline_broker.backup.cuts.messages import Request, Response
+from strandline_broker.backup.cuts.messages import Request, TailPartStored
 from strandline_broker.backup.cuts.pieces import (
     UPLOADS_AT_ONCE,
     LagError,
@@ -194,12 +194,12 @@ class TailPart:
         """See `participant.Part`."""
         return self.partitions.blocks_deletion()
 
-    async def store(self) -> Response:
+    async def store(self) -> TailPartStored:
         """Store the `.batches` objects, and return the new ends."""
         await self.partitions.wait_until_committed()
         async with contextlib.aclosing(self._objects()) as objects:
             await for_each(objects, self._put, at_once=UPLOADS_AT_ONCE)
-        return Response(self.partitions.uncovered, ends=self.partitions.ends, object_sizes=tuple(self._sizes))
+        return TailPartStored(self.partitions.uncovered, self.partitions.ends, tuple(self._sizes))
 
     async def _objects(self) -> AsyncGenerator[_Object]:
         pieces: list[Piece] = []

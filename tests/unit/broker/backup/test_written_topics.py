@@ -5,7 +5,6 @@ from uuid import UUID
 import pytest
 
 from strandline_broker.backup.cuts.lags import Start, find_splits
-from strandline_broker.backup.cuts.messages import Response
 from strandline_broker.changed_groups import SPARE_GROUPS, ChangedGroups
 from strandline_broker.machine import TxnPartition
 from strandline_broker.txn.config import TransactionConfig
@@ -36,11 +35,6 @@ def shard_with(*values):
 )
 def test_a_record_keeps_the_topics(value):
     assert decode_value(encode_value(value)) == value
-
-
-@pytest.mark.parametrize("written", [WRITTEN, WrittenTopics(), None])
-def test_a_response_tells_no_topics_from_unknown_ones(written):
-    assert Response.decode(memoryview(Response(written=written).encode())).written == written
 
 
 @pytest.mark.parametrize(
