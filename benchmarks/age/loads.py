@@ -176,6 +176,6 @@ def _measure_truncations(directory: Path, layout: Layout) -> None:
     log.history.copies.refresh(log.producers, log.active, log.end_offset)
     copied_end = log.end_offset
     log.stage(memoryview(bytearray(commits.script_commit(0, _now_ms()).popitem()[1][0])), 0, _now_ms())
-    log.commit()
+    log.write_staged()
     with _timed(f"{title} with a snapshot in memory"):
         log.truncate_to(copied_end)

@@ -215,7 +215,7 @@ class Session:
             self.world.note(f"blocked {topic.name}")
             log.stage(memoryview(make_batch(-1, producer=None)), max(0, log.last_epoch), 0)
             try:
-                log.commit()
+                log.write_staged()
             except KafkaError:
                 self.complete_changes(log)
             else:
@@ -287,7 +287,7 @@ class Session:
         log = self.writable_log(topic)
         batches = self._stage(topic, log)
         self.world.note(f"append {topic.name} {len(batches)} at {log.end_offset}")
-        log.commit()
+        log.write_staged()
         topic.model.committed(batches)
 
     def replicate(self, topic: Topic) -> None:
@@ -321,7 +321,7 @@ class Session:
                 kind, rng.choice((errno.ENOSPC, errno.EIO)), path_part=rng.choice((".log", "index", ""))
             )
         try:
-            log.commit()
+            log.write_staged()
         except KafkaError as error:
             demand(error.code is ErrorCode.KAFKA_STORAGE_ERROR, f"{log}: a failed write gave {error}")
         else:

@@ -79,7 +79,7 @@ class World:
                 producer = (12 + self.log.end_offset, 0, 0)
             codec = self.rng.choice((Compression.NONE, Compression.NONE, Compression.LZ4))
             self.log.stage(memoryview(keyed(pairs, producer=producer, compression=codec)), 1, NOW_MS)
-            self.log.commit()
+            self.log.write_staged()
             if roll and number % 2:
                 self.log.roll(NOW_MS)
         self.log.sync()

@@ -128,7 +128,7 @@ async def uploaded_producers(directory, monkeypatch):
     log.seal(NOW_MS)
     batch = build_batch([Record(value=b"value", timestamp=NOW_MS)])
     partition.stage(Waiter(), new_result(0), memoryview(bytearray(batch)), NOW_MS)
-    partition.commit()
+    partition.write_staged()
     log.seal(NOW_MS)
     log.disk.write_atomic(snapshot_path(log.directory, log.end_offset), b"damaged")
 

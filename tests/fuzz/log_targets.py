@@ -43,7 +43,7 @@ def _open(disk: SimDisk, *, clean: bool) -> Log:
 def _write(log: Log, sequence: int) -> None:
     batch = _batch(sequence)
     log.stage(memoryview(batch), 3, _NOW_MS)
-    log.commit()
+    log.write_staged()
 
 
 @cache
@@ -137,7 +137,7 @@ def damaged_log(data: bytes) -> None:
     batch = bytearray(build_batch([Record(timestamp=_NOW_MS, value=b"new")]))
     staged = log.stage(memoryview(batch), max(3, log.last_epoch), _NOW_MS)
     assert staged.base_offset == log.end_offset
-    log.commit()
+    log.write_staged()
     log.sync()
     assert _read_all(log, 300)[:-1] == before
     log.close(clean=False)

@@ -39,7 +39,7 @@ def _sync_nothing() -> list[Patch]:
 
 
 def _leader_counts_unsynced() -> list[Patch]:
-    advance, commit = Partition.advance_high_watermark, Partition.commit
+    advance, commit = Partition.advance_high_watermark, Partition.write_staged
 
     def mutated_advance(self: Partition) -> None:
         fsync, self._fsync = self._fsync, False
@@ -53,7 +53,10 @@ def _leader_counts_unsynced() -> list[Patch]:
         mutated_advance(self)
         return wanted
 
-    return [(Partition, "advance_high_watermark", mutated_advance), (Partition, "commit", mutated_commit)]
+    return [
+        (Partition, "advance_high_watermark", mutated_advance),
+        (Partition, "write_staged", mutated_commit),
+    ]
 
 
 def _follower_vouches_unsynced() -> list[Patch]:
@@ -161,7 +164,7 @@ def _generations_do_not_matter() -> list[Patch]:
 
 
 def _all_means_one() -> list[Patch]:
-    commit = Partition.commit
+    commit = Partition.write_staged
 
     def mutated(self: Partition) -> bool:
         for waiter, _, _ in self._staged:
@@ -169,7 +172,7 @@ def _all_means_one() -> list[Patch]:
                 waiter.acks = 1
         return commit(self)
 
-    return [(Partition, "commit", mutated)]
+    return [(Partition, "write_staged", mutated)]
 
 
 def _slow(at: float, *nodes: int, stall: float = 2.0, lasts: float = 5.0) -> tuple[Step, ...]:

@@ -282,7 +282,7 @@ class AppendMirroredHandler:
             # This is the request's last write to the partition. Its commit implies that of all earlier writes.
             append.acks = -1
             append.committed = asyncio.get_running_loop().create_future()
-        if partition.commit():
+        if partition.write_staged():
             log.sync_soon()
         if not is_complete:
             text = f"the gap is too long for one append; continue from offset {log.end_offset}"

@@ -344,7 +344,7 @@ def append_and_replay[M: StateMachine](slot: Slot[M], records: Sequence[KeyValue
     waiter = _Waiter()
     row = new_result(slot.partition.index)
     slot.partition.stage(waiter, row, memoryview(batch), now_ms, slot.partition.log.config)
-    wants_sync = slot.partition.commit()
+    wants_sync = slot.partition.write_staged()
     if waiter.error is not ErrorCode.NONE:
         raise KafkaError(waiter.error)
     for number, (key, value) in enumerate(records):

@@ -170,7 +170,7 @@ class MarkerWriter:
         except KafkaError as error:
             ticket.reject(error.code)
             return
-        if partition.commit():
+        if partition.write_staged():
             partition.log.sync_soon()
 
 

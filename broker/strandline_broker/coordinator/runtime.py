@@ -243,7 +243,7 @@ class CoordinatorRuntime[M: StateMachine]:
             )
             partition.note_coordinator_error(error)
             return slot.machine.append_failed(effects.token, error.code, now_ms)
-        self._commit(append)
+        self._write(append)
         if append.error is not ErrorCode.NONE and not slot.broken:
             # The write failed, as on a full disk. The shard must roll back before another input builds on the records.
             slot.appends.pop()
@@ -275,13 +275,13 @@ class CoordinatorRuntime[M: StateMachine]:
             )
             ticket.reject(ErrorCode.NOT_LEADER_OR_FOLLOWER if is_shard_inactive else error.code)
             return
-        self._commit(append)
+        self._write(append)
 
-    def _commit(self, append: PendingBatch[M]) -> None:
+    def _write(self, append: PendingBatch[M]) -> None:
         append.slot.appends.append(append)
         partition = append.slot.partition
         # Commit now, because the partition's role may change after this loop iteration.
-        if partition.commit():
+        if partition.write_staged():
             partition.log.sync_soon()
 
     def _settle_soon(self, slot: Slot[M]) -> None:

@@ -14,7 +14,7 @@ These terms are used throughout:
 - A *replay* reads batches to rebuild the producer state. A *replay gap* is a damaged range that it had to skip.
 
 A leader appends in two steps, so that a burst of requests costs one system call. `stage` validates a batch and assigns its
-offsets in place, and `commit` writes all staged batches. A follower uses `append_follower`, which keeps the leader's
+offsets in place, and `write_staged` writes all staged batches. A follower uses `append_follower`, which keeps the leader's
 offsets and epochs and checks only integrity. A failed write rolls back the file, the offsets and the producer state.
 
     ──────────── durable ──────────── synced_end ──── written ──── end_offset ──── staged ────
@@ -465,7 +465,7 @@ class Log:
         self._bases = [segment.base_offset for segment in segments]
         self.active = segments[-1]
         self._sealed_bytes = sum(segment.size for segment in segments[:-1])
-        # Make the next commit check before each batch whether the active segment must roll.
+        # Make the next write check before each batch whether the active segment must roll.
         self._needs_roll_check = True
 
     def __repr__(self) -> str:
@@ -655,7 +655,7 @@ class Log:
         checked: LogConfig | None = None,
         verification: Verification | None = None,
     ) -> Staged:
-        """Validate a client's batch as the leader of `epoch`, and stage it. The buffer must stay valid until `commit`.
+        """Validate a client's batch as the leader of `epoch`, and stage it. Keep the buffer valid until `write_staged`.
 
         The base offset, the leader epoch and, with LogAppendTime, the timestamp are patched in place. `checked` is the
         configuration against which the records have already been validated, if any. A transactional batch needs the
@@ -717,7 +717,7 @@ class Log:
         committed: bool,
         transaction_version: int,
     ) -> int:
-        """Stage a transaction marker as the leader of `epoch`, and return its offset. `commit` writes it.
+        """Stage a transaction marker as the leader of `epoch`, and return its offset. `write_staged` writes it.
 
         Raises KafkaError like `ProducerState.validate_marker`, and KAFKA_STORAGE_ERROR if the log is offline.
         """
@@ -780,7 +780,7 @@ class Log:
             self._stage_follower(batches, leader_epoch, gaps_below)
             if not self.staged:
                 return -1
-            self.commit()
+            self.write_staged()
         except (DecodeError, KafkaError) as error:
             self._unstage()
             # Staging has recorded the batches' epochs, which the next fetch must not report.
@@ -834,7 +834,7 @@ class Log:
             self._staged_bytes += size
             self._next_offset = base_offset + delta + 1
 
-    def commit(self) -> None:
+    def write_staged(self) -> None:
         """Write all staged batches, rolling the active segment when necessary.
 
         Raises KafkaError(KAFKA_STORAGE_ERROR) after rolling back all staged batches. A retry may succeed.
@@ -908,9 +908,9 @@ class Log:
             )
 
     def _undo(self, error: OSError) -> None:
-        """Roll back a failed commit. Always raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        """Roll back a failed write. Always raises KafkaError(KAFKA_STORAGE_ERROR)."""
         self._unstage()
-        # `commit` uses EBADMSG for a corrupt batch, which does not mean that the disk is failing or full.
+        # `write_staged` uses EBADMSG for a corrupt batch, which does not mean that the disk is failing or full.
         if self.keeper is not None and not self.failed and error.errno != errno.EBADMSG:
             self.keeper.write_failed(error)
         self._needs_roll_check = True

@@ -11,8 +11,7 @@ the leader's batches, truncates records that the leader does not have, and adopt
 A produced batch passes through three steps:
 
 1. `Partition.stage` validates the batch and assigns its offsets, in memory.
-2. `Partition.commit` writes all staged batches with one system call. Despite its name, it does not commit them in Kafka's
-   sense, which only the high watermark does.
+2. `Partition.write_staged` writes all staged batches with one system call.
 3. The request waits in `PendingAppends` until `Partition.synced` or `Partition.advance_high_watermark` acknowledges it.
 
 The *synced end* is the offset up to which the log has been flushed to disk. The moment of the acknowledgement depends on
@@ -35,7 +34,7 @@ All code here runs on the event loop's thread and never waits for the disk. Appe
 makes them durable. Truncations and new log start offsets complete in threads
 (docs/design/log.md#the-event-loop-never-waits-for-the-disk).
 
-`stage`, `commit`, `synced`, `advance_high_watermark` and the reads run for every batch or fetch. They repeat short
+`stage`, `write_staged`, `synced`, `advance_high_watermark` and the reads run for every batch or fetch. They repeat short
 expressions, such as that of `replicated_end`, to save a call.
 """
 
@@ -260,7 +259,7 @@ class Partition:
         """On a follower, the last high watermark that the leader reported; -1 before the first response."""
         self._on_synced: Callable[[], None] | None = None
 
-        # The appends that `stage` has accepted and that the next `commit` writes.
+        # The appends that `stage` has accepted and that the next `write_staged` writes.
         self._staged: list[PendingAppend] = []
         self._waits = waits if waits is not None else WriteWaits(SystemClock())
         self.pending_appends = PendingAppends()
@@ -516,9 +515,9 @@ class Partition:
         checked: LogConfig | None = None,
         verification: Verification | None = None,
     ) -> bool:
-        """Validate one produced batch and assign its offsets. The next `commit` writes it.
+        """Validate one produced batch and assign its offsets. The next `write_staged` writes it.
 
-        Returns True for the first batch since the last `commit`, so that the caller knows to commit this partition. `row`
+        Returns True for the first batch since the last write, so that the caller knows to call `write_staged`. `row`
         is the partition's part of the response. It is filled here, and `waiter` receives it when the batch is acknowledged
         or has failed. See `Log.stage` for `checked`. A transactional batch needs the `verification` that `verify` returned
         before the coordinator was queried.
@@ -584,7 +583,7 @@ class Partition:
     def append_mirrored(
         self, waiter: AppendWaiter, row: ProduceResult, records: memoryview, now_ms: int
     ) -> None:
-        """Write the result of `mirrored.join_batches`. After `commit`, `waiter` is notified when the log end is committed.
+        """Write the result of `mirrored.join_batches`. `waiter` is notified when the log end is committed.
 
         Raises KafkaError NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS, KAFKA_STORAGE_ERROR.
         """
@@ -649,9 +648,9 @@ class Partition:
             raise KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS, "a copied transaction has not ended here yet")
 
     def write_marker(self, waiter: AppendWaiter, row: ProduceResult, marker: Marker, now_ms: int) -> bool:
-        """Stage a transaction marker. Return whether it is the first batch staged since the last commit.
+        """Stage a transaction marker. Return whether it is the first batch staged since the last write.
 
-        As with `stage`, `commit` writes the marker, and `waiter` is notified when it is committed. Markers are exempt from
+        `write_staged` writes the marker, and `waiter` is notified when it is committed. Markers are exempt from
         disk back-pressure. A duplicate marker is appended again and has no effect. Raises KafkaError
         INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED, NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS,
         KAFKA_STORAGE_ERROR, and POLICY_VIOLATION for a copied transaction of a following topic.
@@ -677,7 +676,7 @@ class Partition:
     def append_own_marker(self, marker: Marker, now_ms: int) -> None:
         """Write a marker without a waiter (`replica.uncoordinated`). Raises KafkaError(KAFKA_STORAGE_ERROR)."""
         self.log.stage_marker(self.leader_epoch, now_ms, **marker._asdict())
-        self.log.commit()
+        self.log.write_staged()
         self.log.sync_soon()
         self._wake_fetches()
         self.advance_high_watermark()
@@ -696,7 +695,7 @@ class Partition:
         errors, self._coordinator_errors = self._coordinator_errors, {}
         return errors
 
-    def commit(self) -> bool:
+    def write_staged(self) -> bool:
         """Write the staged batches with one system call. Return whether the caller must now have the log synced.
 
         Each append is acknowledged at once if its `acks` allow that, and is queued in `pending_appends` otherwise. Waiting
@@ -705,7 +704,7 @@ class Partition:
         staged = self._staged
         self._staged = []
         try:
-            self.log.commit()
+            self.log.write_staged()
         except KafkaError as error:
             self._gap_grace_since_ms = -1
             settle(staged, error.code)

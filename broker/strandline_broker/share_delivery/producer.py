@@ -101,7 +101,7 @@ class BrokerProducer:
                 validated_for = required.config
                 batch = await in_thread(partial(validate_records, batch, validated_for, now_ms))
         # `commit` writes the staged batch to the log, and returns whether the log now needs a sync.
-        if partition.commit():
+        if partition.write_staged():
             partition.log.sync_soon()
         try:
             await commit.done.wait()

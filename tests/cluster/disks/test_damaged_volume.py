@@ -100,7 +100,7 @@ async def with_every_kind_of_file(three):
         committed=False,
         transaction_version=1,
     )
-    log.commit()
+    log.write_staged()
     await write(three, RECORDS + 2, RECORDS + 20)
     await partition.delete_records(LOG_START)
     await three.stop(0)
@@ -435,7 +435,7 @@ async def test_a_leader_steps_down_and_drops_a_damaged_batch_that_was_never_comm
         epoch = states(three)[0].leader_epoch
         log = leader.replicas.find(TOPIC, 0).log
         log.stage(memoryview(bytearray(batch(b"in flight"))), epoch, 1_700_000_000_000)
-        log.commit()
+        log.write_staged()
         flip_in(three, leader.config.broker_id, b"in flight")
         await until(lambda: states(three)[0].leader_epoch > epoch and three.leader() is not None)
         await three.in_sync(3)

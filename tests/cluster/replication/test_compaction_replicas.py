@@ -84,7 +84,7 @@ class Replicas(PartitionProbe):
 
     async def _commit(self) -> None:
         partition = self.three.partition(self.leader_id)
-        partition.commit()
+        partition.write_staged()
         partition.log.sync_soon()
         await until(lambda: partition.high_watermark == partition.log.end_offset)
 

@@ -61,7 +61,7 @@ async def test_all_logs_stay_short_while_a_topic_takes_minutes_to_clean(tmp_path
         now_ms = broker.clock.now_ms()
         batch = keyed([(b"key", b"old"), (b"key", b"new")], timestamp=now_ms)
         topic.log.stage(memoryview(batch), topic.leader_epoch, now_ms, None, None)
-        topic.commit()
+        topic.write_staged()
         topic.log.seal(now_ms)
 
         client = await made.connect(broker)

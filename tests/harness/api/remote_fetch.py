@@ -122,7 +122,7 @@ class Broker:
         for number in range(5):
             batch = build_batch([Record(value=b"%d" % number, timestamp=NOW_MS)])
             partition.stage(cast("Any", Waiter()), new_result(0), memoryview(bytearray(batch)), NOW_MS)
-            partition.commit()
+            partition.write_staged()
         return partition
 
     @property

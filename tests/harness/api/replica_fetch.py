@@ -167,7 +167,7 @@ class Leader:
     def write(self, index: int) -> None:
         partition = self.partitions[index]
         partition.stage(cast("Any", Waiter()), new_result(0), memoryview(bytearray(BATCH)), NOW_MS)
-        partition.commit()
+        partition.write_staged()
 
 
 class Waiter:

@@ -50,7 +50,7 @@ class Model:
             content = bytes(batch[16:])
             result = self.log.stage(memoryview(batch), self.epoch, NOW_MS)
             staged.append((result.base_offset, result.last_offset, self.epoch, content))
-        self.log.commit()
+        self.log.write_staged()
         self.batches += staged
 
     def follow(self) -> None:

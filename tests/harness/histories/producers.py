@@ -133,7 +133,7 @@ class World:
         """Append a few batches together. Producers come and go, so that some have only offloaded batches."""
         for _ in range(self.rng.randint(1, 3)):
             self.stage_next(len(self.batches) // self.offsets_per_new_producer + self.rng.randrange(3))
-        self.log.commit()
+        self.log.write_staged()
 
     def stage_next(self, producer_id: int) -> None:
         sequence = sum(batch.producer_id == producer_id and batch.commits is None for batch in self.batches)
@@ -166,7 +166,7 @@ class World:
             committed=commits,
             transaction_version=1,
         )
-        self.log.commit()
+        self.log.write_staged()
 
     # -- upkeep --------------------------------------------------------------------------------------------------------
 

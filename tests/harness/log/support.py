@@ -144,7 +144,7 @@ def append(log: Log, *batches: bytearray, epoch: int = 0, now_ms: int = NOW_MS) 
     """Stage and commit an append."""
     for batch in batches:
         log.stage(memoryview(batch), epoch, now_ms)
-    log.commit()
+    log.write_staged()
 
 
 def offset_for_timestamp(log: Log, timestamp_ms: int, upper_offset: int) -> tuple[int, int, int] | None:

@@ -17,7 +17,7 @@ def end(log: Log, producer_id: int, *, committed: bool = False) -> None:
         committed=committed,
         transaction_version=1,
     )
-    log.commit()
+    log.write_staged()
 
 
 def aborted(log: Log, start: int = 0, stop: int = ALL_SETTLED) -> list[tuple[int, int, int]]:
@@ -30,7 +30,7 @@ def write(log: Log, producer_id: int, sequence: int, key: bytes, value: bytes | 
     verification = log.producers.verify(producer_id, 0, sequence, bumps_epoch=False)
     batch = keyed([(key, value)], producer=(producer_id, 0, sequence), transactional=True)
     log.stage(memoryview(batch), 0, NOW_MS, None, verification)
-    log.commit()
+    log.write_staged()
 
 
 def visible(log: Log) -> list[tuple[int, bytes | None, bytes | None]]:

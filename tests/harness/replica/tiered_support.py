@@ -100,7 +100,7 @@ def append(partition: Partition, first: int, batches: int, *, value_bytes: int =
         ]
         batch = build_batch(records, producer_id=7, producer_epoch=0, base_sequence=base)
         partition.stage(cast("Any", Waiter()), new_result(0), memoryview(bytearray(batch)), NOW_MS)
-        partition.commit()
+        partition.write_staged()
 
 
 def led(batches: int = 40, *, segment_bytes: int = 1000, epoch: int = 1) -> Partition:

@@ -45,7 +45,7 @@ def write(
     partition.stage(
         cast("Any", Waiter()), new_result(0), memoryview(bytearray(batch)), NOW_MS, verification=verification
     )
-    partition.commit()
+    partition.write_staged()
     return first
 
 
@@ -53,7 +53,7 @@ def end(partition: Partition, producer_id: int, epoch: int, *, commit: bool, ver
     """End a transaction as its coordinator does; return the offset of the marker."""
     marker = Marker(producer_id, epoch, 0, commit, version)
     partition.write_marker(cast("Any", Waiter()), new_result(0), marker, NOW_MS)
-    partition.commit()
+    partition.write_staged()
     return partition.log.end_offset - 1
 
 

@@ -104,7 +104,7 @@ class Table:
 
     async def _commit(self) -> None:
         partition = self.leader
-        partition.commit()
+        partition.write_staged()
         partition.log.sync_soon()
         partition.advance_high_watermark()
         for follower, key in tuple(partition.replica_waiters.items()):

@@ -669,7 +669,7 @@ class ProduceHandler:
             operation, deferred.row, batch, self._clock.now_ms(), deferred.config, deferred.verification
         )
         operation.partitions.append(partition)
-        needs_sync = partition.commit()
+        needs_sync = partition.write_staged()
         if needs_sync:
             partition.log.sync_soon()
 
@@ -735,7 +735,7 @@ class ProduceHandler:
             dirty = self._dirty
             self._dirty = []
             for partition in dirty:
-                needs_sync = partition.commit()
+                needs_sync = partition.write_staged()
                 if needs_sync:
                     partition.log.sync_soon()
         throttle_ms = self._throttle() if self._burst_connection is not None else 0

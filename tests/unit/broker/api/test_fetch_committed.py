@@ -18,13 +18,13 @@ def write(partition: Partition, producer_id: int, sequence: int = 0, *, size: in
     batch = memoryview(make_batch(producer=(producer_id, 0, sequence), transactional=True, size=size))
     verification = partition.verify(producer_id, 0, sequence)
     partition.stage(cast("Any", Waiter()), new_result(0), batch, NOW_MS, None, verification)
-    partition.commit()
+    partition.write_staged()
 
 
 def end(partition: Partition, producer_id: int, *, committed: bool) -> None:
     marker = Marker(producer_id, 0, 0, committed, 1)
     partition.write_marker(cast("Any", Waiter()), new_result(0), marker, NOW_MS)
-    partition.commit()
+    partition.write_staged()
 
 
 def offsets(row: Any) -> list[int]:

@@ -46,7 +46,7 @@ class Session:
     def write(self, index):
         partition = self.broker.partitions[index]
         partition.stage(Waiter(), new_result(index), memoryview(bytearray(BATCH)), NOW_MS)
-        partition.commit()
+        partition.write_staged()
 
     def receive(self, index):
         self.write(index)

@@ -186,7 +186,7 @@ async def test_a_deferred_batch_does_not_mute_its_connection_until_it_is_acknowl
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     bench = Bench()
-    monkeypatch.setattr(type(bench.partitions[0]), "commit", lambda _: False)  # nothing is acknowledged
+    monkeypatch.setattr(type(bench.partitions[0]), "write_staged", lambda _: False)  # nothing is acknowledged
     pending = bench.send(many_records(50_000))
     assert pending.mute
     await asyncio.sleep(1)

@@ -59,7 +59,7 @@ def end(bench: Bench, *, epoch: int = 0, index: int = 0, committed: bool = True,
     waiter: Any = SimpleNamespace(acks=-1, waits_below_min_isr=True, partition_done=lambda row: None)
     partition = bench.partitions[index]
     partition.write_marker(waiter, new_result(index), Marker(7, epoch, 0, committed, version), NOW_MS)
-    partition.commit()
+    partition.write_staged()
 
 
 async def outcome(bench: Bench, pending: Any) -> list[tuple[int, int]]:
@@ -286,7 +286,7 @@ async def test_with_version_2_an_unknown_producer_begins_at_zero() -> None:
         SimpleNamespace(acks=1, waits_below_min_isr=False, partition_done=lambda row: None),  # type: ignore[arg-type]
         new_result(0), memoryview(make_batch()), NOW_MS - 60_000
     )  # fmt: skip
-    bench.partitions[0].commit()
+    bench.partitions[0].write_staged()
     pending = bench.send(batch(5), version=12, transactional_id="app")
     assert await outcome(bench, pending) == [(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)]
     assert await outcome(bench, bench.send(batch(5), version=11, transactional_id="app")) == [(NONE, 1)]

@@ -23,7 +23,7 @@ def test_aborts_survive_with_an_unsynced_snapshot_at_the_recovery_point(seal, re
         log = open_log(disk, 0)
         batch = memoryview(make_batch(producer=(7, 0, 0), transactional=True))
         log.stage(batch, 0, NOW_MS, None, log.producers.verify(7, 0, 0, bumps_epoch=False))
-        log.commit()
+        log.write_staged()
         end(log, 7)
         log.sync()
         if seal:

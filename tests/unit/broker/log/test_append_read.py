@@ -21,7 +21,7 @@ def test_offsets_and_epoch_are_assigned_in_place_and_the_checksum_still_holds(op
     assert (staged.base_offset, staged.last_offset) == (3, 4)
     assert log.end_offset == 0
     assert log.read(0, 1000, 100, min_one_batch=True) is None
-    log.commit()
+    log.write_staged()
     assert (log.end_offset, log.synced_end, log.last_epoch) == (5, 0, 7)
     data = read_all(log)
     assert data == bytes(first + second)

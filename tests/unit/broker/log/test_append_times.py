@@ -19,7 +19,7 @@ def open_log(path, now_ms):
 
 def append(log, now_ms):
     log.stage(memoryview(keyed([(b"key", b"value")])), 0, now_ms)
-    log.commit()
+    log.write_staged()
 
 
 def test_segment_ms_counts_across_restarts(tmp_path):

@@ -81,7 +81,7 @@ class Volume:
             epoch, NOW_MS, producer_id=producer_id, producer_epoch=0, coordinator_epoch=0, committed=False,
             transaction_version=1,
         )  # fmt: skip
-        self.log.commit()
+        self.log.write_staged()
         self.log.flush_transactions()
         self.remember()
 

@@ -44,7 +44,7 @@ def closed_log(disk):
     log.start_tiering()
     for _ in range(40):
         log.stage(memoryview(make_batch()), 0, NOW_MS)
-    log.commit()
+    log.write_staged()
     log.advance_tier_start(12)
     log.advance_start(25)
     log.close()

@@ -103,7 +103,7 @@ def test_a_marker_that_holds_the_epoch_of_an_active_producer_stays(open_log: Ope
         committed=False,
         transaction_version=2,
     )
-    log.commit()
+    log.write_staged()
     append(log, keyed([(b"k", b"2")]))
     seal(log)
     for now_ms in (NOW_MS, NOW_MS + DAY_MS, NOW_MS + 2 * DAY_MS):

@@ -33,7 +33,7 @@ def log(tmp_path):
     log = open_log(tmp_path)
     for pair in [(b"a", None), (b"b", None), (b"c", b"value")]:
         log.stage(memoryview(keyed([pair])), 0, NOW_MS)
-    log.commit()
+    log.write_staged()
     log.roll(NOW_MS)
     clean(log)
     return log

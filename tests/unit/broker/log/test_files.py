@@ -28,7 +28,7 @@ def many_logs(disk: LocalDisk | SimDisk, count: int) -> tuple[LogManager, list[L
 
 def append(log: Log, size: int = 10) -> None:
     log.stage(memoryview(make_batch(size=size)), 0, NOW_MS)
-    log.commit()
+    log.write_staged()
 
 
 def whole(log: Log) -> bytes:

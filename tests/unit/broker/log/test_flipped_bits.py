@@ -19,7 +19,7 @@ def written(*, close):
     log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=True)
     for number in range(END // 2):
         log.stage(memoryview(make_batch(2, timestamp=NOW_MS + 10 * number)), 3, NOW_MS)
-    log.commit()
+    log.write_staged()
     log.sync()
     if close:
         log.close()

@@ -151,7 +151,7 @@ def test_a_copy_of_the_log_fences_old_producers_and_coordinators(superseded):
     log = superseded()
     fence = {"producer_epoch": 1, "coordinator_epoch": 2, "committed": False, "transaction_version": 1}
     log.stage_marker(0, NOW_MS, producer_id=PRODUCER_ID, **fence)
-    log.commit()
+    log.write_staged()
     append(log, keyed([(b"offset", b"newest")]))
     for hours in range(4):
         clean(log, hours * HOUR_MS)

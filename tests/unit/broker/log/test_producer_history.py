@@ -15,7 +15,7 @@ IDEMPOTENT_ID, TRANSACTIONAL_ID, BUSY_ID = 300, 301, 303
 def write_segments(world, producer_ids):
     for producer_id in producer_ids:
         world.stage_next(producer_id)
-        world.log.commit()
+        world.log.write_staged()
         world.roll()
 
 
@@ -39,7 +39,7 @@ def test_an_estimate_covers_the_offloaded_records_of_an_abort_in_the_first_segme
     world = World(random.Random(0))
     write_segments(world, [TRANSACTIONAL_ID])
     world.stage_next(BUSY_ID)
-    world.log.commit()
+    world.log.write_staged()
     world.log.take_snapshot()
     world.write_marker(0, commits=False)
     world.offload(1)

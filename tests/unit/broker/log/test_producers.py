@@ -251,7 +251,7 @@ class TestInTheLog:
             staged = log.stage(memoryview(bytearray(batch)), 0, NOW_MS)
             assert (staged.base_offset, staged.last_offset) == (2 * number, 2 * number + 1)
             assert staged.duplicate
-        log.commit()
+        log.write_staged()
         assert (log.size_bytes, log.end_offset) == (size, 14)
 
     def test_a_duplicate_within_one_burst(self, open_log: OpenLog) -> None:
@@ -259,7 +259,7 @@ class TestInTheLog:
         first = log.stage(memoryview(make_batch(1, producer=(4, 0, 0))), 0, NOW_MS)
         again = log.stage(memoryview(make_batch(1, producer=(4, 0, 0))), 0, NOW_MS)
         assert (first.base_offset, again.base_offset, again.duplicate) == (0, 0, True)
-        log.commit()
+        log.write_staged()
         assert log.end_offset == 1
 
     def test_an_unknown_producer_may_start_anywhere(self, open_log: OpenLog) -> None:

@@ -300,7 +300,7 @@ class TestFullDisk:
             log.stage(memoryview(make_batch(1, producer=(1, 0, 3))), 0, NOW_MS)
             log.stage(memoryview(make_batch(1, producer=(2, 0, 0))), 0, NOW_MS)
             with pytest.raises(KafkaError) as caught:
-                log.commit()
+                log.write_staged()
             assert caught.value.code is ErrorCode.KAFKA_STORAGE_ERROR
             assert (log.end_offset, log.size_bytes) == (2, len(content))
             assert read_all(log) == content
@@ -323,7 +323,7 @@ class TestFullDisk:
             for batch in staged:
                 log.stage(memoryview(batch[:8] + batch[8:]), 0, NOW_MS)
             with pytest.raises(KafkaError):
-                log.commit()
+                log.write_staged()
             assert not log.failed
             assert (log.end_offset, len(log.segments)) == (2, 1)
             assert read_all(log) == content
@@ -344,7 +344,7 @@ class TestFullDisk:
         disk.room, disk.fail_truncate = 30, True
         log.stage(memoryview(make_batch()), 0, NOW_MS)
         with pytest.raises(KafkaError):
-            log.commit()
+            log.write_staged()
         disk.room, disk.fail_truncate = None, False
         with pytest.raises(KafkaError) as caught:
             log.stage(memoryview(make_batch()), 0, NOW_MS)

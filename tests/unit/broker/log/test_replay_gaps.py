@@ -34,7 +34,7 @@ def damaged_log(offset, *outcomes):
             log.stage_marker(
                 0, NOW_MS, coordinator_epoch=0, committed=committed, transaction_version=1, **producer
             )
-        log.commit()
+        log.write_staged()
     log.sync()
     inode = dict(disk.files())[log.active.path]
     intact = bytes(inode.data)

@@ -23,7 +23,7 @@ def tiered_log(*, transaction_from: int | None = None) -> Log:
             )
         else:
             log.stage(memoryview(make_batch()), 0, NOW_MS, None, None)
-        log.commit()
+        log.write_staged()
     tier.raise_tiered_through(log.segments[1].base_offset)
     return log
 

@@ -21,7 +21,7 @@ def write(log: Log, producer_id: int, sequence: int = 0) -> None:
     verification = log.producers.verify(producer_id, 0, sequence, bumps_epoch=False)
     batch = memoryview(make_batch(producer=(producer_id, 0, sequence), transactional=True))
     log.stage(batch, 0, NOW_MS, None, verification)
-    log.commit()
+    log.write_staged()
 
 
 def fill(log: Log, count: int = 12) -> list[tuple[int, int, int]]:

@@ -236,9 +236,9 @@ class TestTimestamps:
     def test_log_append_time(self, open_log: OpenLog) -> None:
         log = open_log(LogConfig(message_timestamp_type="LogAppendTime"))
         staged = log.stage(memoryview(make_batch(3, timestamp=5)), 0, 1000)
-        log.commit()
+        log.write_staged()
         assert staged.log_append_time_ms == 1000
         log.stage(memoryview(make_batch(3, timestamp=5)), 0, 2000)
-        log.commit()
+        log.write_staged()
         assert offset_for_timestamp(log, 1500, 6) == (2000, 3, 0)
         assert max_timestamp(log, 6) == (2000, 3, 0)

@@ -48,7 +48,7 @@ def _partition() -> Partition:
     partition.lead(ReplicaRef(0, 1), state_of((0, 1), (1, 1), (2, 1)), 1, 0.0)
     batch = build_batch([Record(value=b"v") for _ in range(10)])
     partition.stage(Producer(), new_result(0), memoryview(bytearray(batch)), NOW_MS)
-    partition.commit()
+    partition.write_staged()
     return partition
 
 

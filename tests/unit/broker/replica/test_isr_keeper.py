@@ -393,7 +393,7 @@ def test_the_flag_stays_while_an_elr_member_lacks_recovered_records() -> None:
         bench.fetched(1)
         batch = bytearray(build_batch([Record(value=b"an offset out of the snapshot")]))
         bench.partition.stage(cast("Any", Waiter()), new_result(0), memoryview(batch), NOW_MS)
-        bench.partition.commit()
+        bench.partition.write_staged()
         bench.partition.finish_alignment()
         bench.clock.advance(11.0)
         assert await bench.keeper._round()

@@ -49,11 +49,11 @@ async def _with_records(manager: ReplicaManager, synced: int, unsynced: int) -> 
     partition = manager.table.partition("t", 0)
     log = partition.log
     log.stage(memoryview(make_batch(synced)), 1, NOW_MS)
-    log.commit()
+    log.write_staged()
     log.sync()
     if unsynced:
         log.stage(memoryview(make_batch(unsynced)), 1, NOW_MS)
-        log.commit()
+        log.write_staged()
     assert (log.synced_end, log.end_offset) == (synced, synced + unsynced)
     return partition
 

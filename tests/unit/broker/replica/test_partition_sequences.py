@@ -97,10 +97,10 @@ def test_gaps_after_a_full_disk_are_retriable() -> None:
     partition = _partition(disk)
     lead_alone(partition, 1)
     _stage(partition, 0, NOW_MS)
-    partition.commit()
+    partition.write_staged()
     capacity, disk.capacity = disk.capacity, 0
     row = _stage(partition, 1, LATER_MS)
-    partition.commit()
+    partition.write_staged()
     assert row.error_code is ErrorCode.KAFKA_STORAGE_ERROR
     disk.capacity = capacity
     assert _gap_is(ErrorCode.NOT_LEADER_OR_FOLLOWER, partition, LATER_MS)

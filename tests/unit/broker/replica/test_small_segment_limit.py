@@ -116,7 +116,7 @@ def test_the_producers_of_offloaded_batches_survive_a_shortage_of_inodes(is_at_s
     for _ in range(6):
         marker = {"producer_id": 8, "producer_epoch": 0, "coordinator_epoch": 0, "transaction_version": 1}
         log.stage_marker(1, NOW_MS, committed=True, **marker)
-        log.commit()
+        log.write_staged()
         log.roll(NOW_MS)
     retention.delete_oldest(log, 2)
     log.close()

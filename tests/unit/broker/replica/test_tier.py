@@ -63,7 +63,7 @@ def led() -> tuple[Partition, Remote]:
     for number in range(COUNT):
         batch = build_batch([Record(value=b"v", timestamp=number)])
         partition.stage(cast("Any", Waiter()), new_result(0), memoryview(bytearray(batch)), NOW_MS)
-        partition.commit()
+        partition.write_staged()
     tier = partition.start_tiering()
     remote = Remote()
     tier.require_leading().remote = cast("Any", remote)
@@ -219,7 +219,7 @@ def followed() -> PartitionTier:
             memoryview(bytearray(build_batch([Record(value=b"v")]))),
             NOW_MS,
         )
-        partition.commit()
+        partition.write_staged()
         if number % 10 == 9:
             log.roll(NOW_MS)
     tier = partition.start_tiering()

@@ -46,7 +46,7 @@ class Replica:
         batch = memoryview(make_batch(producer=(producer_id, epoch, sequence), transactional=True))
         verification = self.partition.verify(producer_id, epoch, sequence)
         self.partition.stage(cast("Any", Waiter()), new_result(0), batch, NOW_MS, None, verification)
-        self.partition.commit()
+        self.partition.write_staged()
 
     def end(
         self, *, epoch: int = 0, coordinator: int = 0, committed: bool = True, version: int = 1
@@ -54,7 +54,7 @@ class Replica:
         waiter = Waiter()
         marker = Marker(PRODUCER, epoch, coordinator, committed, version)
         self.partition.write_marker(cast("Any", waiter), new_result(0), marker, NOW_MS)
-        self.partition.commit()
+        self.partition.write_staged()
         return waiter
 
     def fetched(self, offset: int) -> None:
@@ -172,7 +172,7 @@ def test_a_failed_write_rolls_back_the_transaction_state() -> None:
     log.stage(memoryview(make_batch(producer=(9, 0, 0), transactional=True)), 1, NOW_MS, None, verification)
     log.failed = "for a test"
     with pytest.raises(KafkaError):
-        log.commit()
+        log.write_staged()
     log.failed = ""
     assert replica.stable == 0
     assert log.aborted_transactions(0, 9) == []
@@ -188,7 +188,7 @@ def test_many_transactions_in_any_order() -> None:
         assert replica.stable == 0, count
         waiter: Any = Waiter()
         replica.partition.write_marker(waiter, new_result(0), Marker(producer_id, 0, 0, True, 1), NOW_MS)
-        replica.partition.commit()
+        replica.partition.write_staged()
     assert replica.stable == 100
 
 

@@ -257,7 +257,7 @@ def test_objects_expire_by_their_records_if_headers_lack_times(
                 partition.stage(
                     cast("Any", Waiter()), new_result(0), memoryview(batch), NOW_MS, checked=log.config
                 )
-                partition.commit()
+                partition.write_staged()
             log.roll(NOW_MS)
         world = World(partition)
         for log_start in (1, 3, 4):
