@@ -1,4 +1,4 @@
-"""Fuzz targets for segment objects: whole objects, and tails with valid checksums over arbitrary content."""
+"""Fuzz targets for segment objects: whole objects, and trailers with valid checksums over arbitrary content."""
 
 import struct
 from uuid import UUID
@@ -14,36 +14,36 @@ from strandline_tiered.formats.segment_object import (
     FOOTER_BYTES,
     Companions,
     SegmentInfo,
-    Tail,
+    Trailer,
     build,
-    parse_tail,
+    parse_trailer,
 )
 from strandline_tiered.stores.object_store import PartsSource, pieces
 
 _CHECKSUM_AT = FOOTER_BYTES - 16
 
 
-def _look_everywhere(tail: Tail) -> None:
-    info = tail.footer.info
+def _look_everywhere(trailer: Trailer) -> None:
+    info = trailer.footer.info
     for offset in (info.base_offset - 1, info.base_offset, info.end_offset, 1 << 62):
-        assert 0 <= tail.position_of(offset) <= tail.footer.log_bytes
+        assert 0 <= trailer.position_of(offset) <= trailer.footer.log_bytes
     for timestamp in (-1, 0, info.max_timestamp, 1 << 62):
-        assert 0 <= position_of_time(tail, timestamp) <= tail.footer.log_bytes
-    assert tail.companions
+        assert 0 <= position_of_time(trailer, timestamp) <= trailer.footer.log_bytes
+    assert trailer.companions
 
 
 def segment_object(data: bytes) -> None:
     """A whole object. What is accepted is accepted again when it is built anew of what it holds."""
-    tail = verify_segment(PartsSource([data]))
-    _look_everywhere(tail)
-    log = data[: tail.footer.log_bytes]
-    if tail.footer.block_bytes == 1 << 20:
-        again = build(tail.footer.info, PartsSource([log]), tail.companions)
+    trailer = verify_segment(PartsSource([data]))
+    _look_everywhere(trailer)
+    log = data[: trailer.footer.log_bytes]
+    if trailer.footer.block_bytes == 1 << 20:
+        again = build(trailer.footer.info, PartsSource([log]), trailer.companions)
         assert b"".join(pieces(again)) == data
 
 
-def segment_tail(data: bytes) -> None:
-    """A tail with the right checksums, since a fuzzer does not guess them: the log is missing, and may be any size."""
+def segment_trailer(data: bytes) -> None:
+    """A trailer with the right checksums, since a fuzzer does not guess them: the log is missing, and may be any size."""
     if len(data) >= FOOTER_BYTES:
         body = bytearray(data)
         footer = memoryview(body)[-FOOTER_BYTES:]
@@ -55,9 +55,9 @@ def segment_tail(data: bytes) -> None:
             position += length
         struct.pack_into(">I", footer, _CHECKSUM_AT, crc32c(footer[:_CHECKSUM_AT]))
         del footer
-        _look_everywhere(parse_tail(body, log_bytes + len(body)))
+        _look_everywhere(parse_trailer(body, log_bytes + len(body)))
         return
-    parse_tail(data, len(data))
+    parse_trailer(data, len(data))
 
 
 def _seed(log: bytes, companions: Companions) -> bytes:
@@ -76,5 +76,5 @@ _SEEDS = (_seed(b"log bytes" * 9, _COMPANIONS), _seed(b"", Companions()))
 
 SEGMENT_TARGETS = (
     Target("segment-object", segment_object, (FormatError,), _SEEDS),
-    Target("segment-tail", segment_tail, (FormatError,), (_SEEDS[0][81:], _SEEDS[1])),
+    Target("segment-trailer", segment_trailer, (FormatError,), (_SEEDS[0][81:], _SEEDS[1])),
 )

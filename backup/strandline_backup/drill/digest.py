@@ -12,7 +12,7 @@ from strandline_protocol.batch import HEADER_SIZE, BatchHeader, iter_batches
 from strandline_protocol.errors import DecodeError
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.manifest import Entry
-from strandline_tiered.formats.segment_object import Tail, parse_tail
+from strandline_tiered.formats.segment_object import Trailer, parse_trailer
 from strandline_tiered.reading.segment_check import READ_BYTES
 from strandline_tiered.stores.object_store import ObjectStore
 
@@ -63,18 +63,18 @@ def _hash_of(batch: memoryview) -> int:
 
 async def read_aborts(store: ObjectStore, span: Span) -> list[Abort]:
     """Return the aborted transactions that a span's object lists. Raises FormatError, ObjectStoreError."""
-    return _aborts_of(await _read_tail(store, span))
+    return _aborts_of(await _read_trailer(store, span))
 
 
-async def _read_tail(store: ObjectStore, span: Span) -> Tail:
+async def _read_trailer(store: ObjectStore, span: Span) -> Trailer:
     entry = span.entry
-    return parse_tail(await store.get(span.key, entry.log_bytes, entry.object_bytes), entry.object_bytes)
+    return parse_trailer(await store.get(span.key, entry.log_bytes, entry.object_bytes), entry.object_bytes)
 
 
-def _aborts_of(tail: Tail) -> list[Abort]:
+def _aborts_of(trailer: Trailer) -> list[Abort]:
     return [
         Abort(first_offset, producer_id, last_offset)
-        for producer_id, first_offset, last_offset in _ABORTED.iter_unpack(tail.aborted_transactions)
+        for producer_id, first_offset, last_offset in _ABORTED.iter_unpack(trailer.aborted_transactions)
     ]
 
 
@@ -82,10 +82,10 @@ async def digest_span(store: ObjectStore, span: Span) -> Digest:
     """Return the digest of what a `read_committed` consumer must get. Raises FormatError, ObjectStoreError."""
     digest = Digest()
     try:
-        tail = await _read_tail(store, span)
-        aborts = [*_aborts_of(tail), *span.open_transactions]
-        async for batches in _read_batches(store, span.key, tail):
-            excerpt = Excerpt(tail.footer.info.partition, batches, span.offsets, aborts)
+        trailer = await _read_trailer(store, span)
+        aborts = [*_aborts_of(trailer), *span.open_transactions]
+        async for batches in _read_batches(store, span.key, trailer):
+            excerpt = Excerpt(trailer.footer.info.partition, batches, span.offsets, aborts)
             for header, batch in committed_batches(excerpt):
                 digest.add(header, batch)
     except (FormatError, DecodeError) as error:
@@ -93,14 +93,14 @@ async def digest_span(store: ObjectStore, span: Span) -> Digest:
     return digest
 
 
-async def _read_batches(store: ObjectStore, key: str, tail: Tail) -> AsyncIterator[memoryview]:
+async def _read_batches(store: ObjectStore, key: str, trailer: Trailer) -> AsyncIterator[memoryview]:
     """Yield an object's verified log in runs of whole batches."""
-    log_bytes, block_bytes = tail.footer.log_bytes, tail.footer.block_bytes
+    log_bytes, block_bytes = trailer.footer.log_bytes, trailer.footer.block_bytes
     step_bytes = max(1, READ_BYTES // block_bytes) * block_bytes
     incomplete_batch = b""
     for start in range(0, log_bytes, step_bytes):
         piece = await store.get(key, start, min(start + step_bytes, log_bytes))
-        tail.check(start, piece)
+        trailer.check(start, piece)
         data = memoryview(incomplete_batch + piece)
         complete_bytes = sum(header.size for _, header in iter_batches(data))
         yield data[:complete_bytes]

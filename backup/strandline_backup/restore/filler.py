@@ -40,7 +40,7 @@ from strandline_tiered.formats.epochs import epoch_at
 from strandline_tiered.formats.keys import SegmentName
 from strandline_tiered.formats.manifest import Entry, Manifest
 from strandline_tiered.formats.point_objects import derive
-from strandline_tiered.formats.segment_object import Companions, SegmentInfo, build, parse_tail
+from strandline_tiered.formats.segment_object import Companions, SegmentInfo, build, parse_trailer
 from strandline_tiered.reading.segment_check import READ_BYTES
 from strandline_tiered.stores.object_store import ObjectStore, PartsSource, pieces
 
@@ -106,9 +106,9 @@ async def read_object_end(store: ObjectStore, partition: FoundPartition, entry: 
         if derivation is not None:
             _, info, companions, _ = await derive(store, key, derivation)
         else:
-            tail_bytes = await store.get(key, entry.log_bytes, entry.object_bytes)
-            tail = parse_tail(tail_bytes, entry.object_bytes)
-            info, companions = tail.footer.info, tail.companions
+            trailer_bytes = await store.get(key, entry.log_bytes, entry.object_bytes)
+            trailer = parse_trailer(trailer_bytes, entry.object_bytes)
+            info, companions = trailer.footer.info, trailer.companions
         producers = decode(companions.producers) if companions.producers else []
         aborted = decode_aborted(companions.aborted_transactions)
     except (CorruptSnapshot, DecodeError) as error:

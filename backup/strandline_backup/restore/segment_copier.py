@@ -1,13 +1,13 @@
 """Copies one segment object from a lost cluster to a new cluster during a restore, and verifies the copy.
 
-A segment object consists of the *log*, which is the record batches, and the *tail*, which has the indexes and a checksum
+A segment object consists of the *log*, which is the record batches, and the *trailer*, which has the indexes and a checksum
 for each block of the log. There are three ways to create the copy:
 
 - Within one bucket, the server copies the object, so no data passes through this process.
 - Between buckets, or if the server cannot copy, the object is downloaded to a temporary file and uploaded again. The
   download verifies the checksum of every block.
-- A restore to a restore point may need only the beginning of a segment, or a different tail. The new object is then
-  *derived*: the needed part of the log is downloaded, and is uploaded with a new tail (see `point_objects`).
+- A restore to a restore point may need only the beginning of a segment, or a different trailer. The new object is then
+  *derived*: the needed part of the log is downloaded, and is uploaded with a new trailer (see `point_objects`).
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from strandline_tiered.formats.keys import PartitionKeys
 from strandline_tiered.formats.manifest import Entry
 from strandline_tiered.formats.point_cut import Derivation
 from strandline_tiered.formats.point_objects import derive
-from strandline_tiered.formats.segment_object import Tail, build, parse_tail
+from strandline_tiered.formats.segment_object import Trailer, build, parse_trailer
 from strandline_tiered.reading.segment_check import READ_BYTES, MakeLogCheck, check_deeply, check_segment
 from strandline_tiered.stores.object_store import ObjectInfo, ObjectStore, Rejected, read_exactly
 
@@ -102,29 +102,33 @@ class SegmentCopier:
             await self._store.put(target, _FileSource(file, entry.object_bytes))
 
     async def _derive(self, derivation: Derivation, source: str, target: str) -> None:
-        """Upload the object that `derivation` describes: all or the beginning of the source's log, with a new tail."""
+        """Upload the object that `derivation` describes: all or the beginning of the source's log, with a new trailer."""
         derived = await derive(self._source, source, derivation)
         async with self._spool.file(derivation.source.log_bytes) as file:
-            await self._download_log(source, derived.source_tail, derived.entry.log_bytes, file)
+            await self._download_log(source, derived.source_trailer, derived.entry.log_bytes, file)
             await asyncio.to_thread(file.flush)
-            log = _CheckedLog(file, derived.entry.log_bytes, derived.source_tail)
+            log = _CheckedLog(file, derived.entry.log_bytes, derived.source_trailer)
             await self._store.put(
                 target, await asyncio.to_thread(build, derived.info, log, derived.companions)
             )
 
-    async def _download_log(self, source: str, tail: Tail, at_least_bytes: int, file: IO[bytes]) -> None:
+    async def _download_log(
+        self, source: str, trailer: Trailer, at_least_bytes: int, file: IO[bytes]
+    ) -> None:
         """Download whole blocks from the start of an object's log, and verify their checksums. Raises FormatError."""
-        step = max(1, READ_BYTES // tail.footer.block_bytes) * tail.footer.block_bytes
+        step = max(1, READ_BYTES // trailer.footer.block_bytes) * trailer.footer.block_bytes
         for start in range(0, at_least_bytes, step):
-            piece = await self._source.get(source, start, min(start + step, tail.footer.log_bytes))
-            tail.check(start, piece)
+            piece = await self._source.get(source, start, min(start + step, trailer.footer.log_bytes))
+            trailer.check(start, piece)
             await asyncio.to_thread(file.write, piece)
 
     async def _download_object(self, entry: Entry, source: str, file: IO[bytes]) -> None:
         """Download an object to a file and verify its checksums. Raises FormatError."""
-        tail_bytes = await self._source.get(source, entry.log_bytes, entry.object_bytes)
-        await self._download_log(source, parse_tail(tail_bytes, entry.object_bytes), entry.log_bytes, file)
-        await asyncio.to_thread(file.write, tail_bytes)
+        trailer_bytes = await self._source.get(source, entry.log_bytes, entry.object_bytes)
+        await self._download_log(
+            source, parse_trailer(trailer_bytes, entry.object_bytes), entry.log_bytes, file
+        )
+        await asyncio.to_thread(file.write, trailer_bytes)
         await asyncio.to_thread(file.flush)
 
 
@@ -147,14 +151,14 @@ class _CheckedLog:
     against the checksums of the source.
     """
 
-    def __init__(self, file: IO[bytes], size: int, tail: Tail) -> None:
-        self._file = _FileSource(file, tail.footer.log_bytes)
-        self._tail = tail
+    def __init__(self, file: IO[bytes], size: int, trailer: Trailer) -> None:
+        self._file = _FileSource(file, trailer.footer.log_bytes)
+        self._trailer = trailer
         self.size = size
 
     def read(self, start: int, length: int) -> bytes | memoryview:
         """See `Source.read`."""
-        block_bytes = self._tail.footer.block_bytes
+        block_bytes = self._trailer.footer.block_bytes
         end = start + length
         # Checksums cover whole blocks, so the range is widened to block boundaries.
         blocks_start = start - start % block_bytes
@@ -162,7 +166,7 @@ class _CheckedLog:
         blocks_end = min(end + padding_bytes, self._file.size)
         blocks = read_exactly(self._file, blocks_start, blocks_end - blocks_start)
         try:
-            self._tail.check(blocks_start, blocks)
+            self._trailer.check(blocks_start, blocks)
         except FormatError as error:
             raise OSError(errno.EIO, f"a temporary file is damaged: {error}") from error
         return blocks[start - blocks_start : end - blocks_start]

@@ -8,7 +8,7 @@ the leader epochs and the state of the producers. Obtaining that state is called
 
 Normally the leader includes the state in its response, and this module is not involved. If the state is large, the
 response only names the uploaded segment that ends at the new start offset. The same
-state is stored at the end (the *tail*) of that segment's object.
+state is stored at the end (the *trailer*) of that segment's object.
 
 The fetcher, which copies partitions from one leader, then stops fetching the partition and calls `Bootstraps.begin`. The
 read runs in a task of its own, so the other partitions do not wait for the bucket.
@@ -23,7 +23,7 @@ from strandline_broker.replica.remote import RemoteError, RemoteUnavailable
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
 
-    from strandline_broker.replica.remote import TailState, TierBootstrap
+    from strandline_broker.replica.remote import TierBootstrap, TrailerState
     from strandline_protocol.fetch_tags import TierUpdate
 
 logger = logging.getLogger(__name__)
@@ -46,7 +46,11 @@ class Bootstraps:
         self._tasks: dict[Hashable, asyncio.Task[None]] = {}
 
     def begin(
-        self, key: Hashable, update: TierUpdate, done: Callable[[TailState], None], failed: Callable[[], None]
+        self,
+        key: Hashable,
+        update: TierUpdate,
+        done: Callable[[TrailerState], None],
+        failed: Callable[[], None],
     ) -> None:
         """Start to read the state at offset `update.tiered_through` for the partition that `key` identifies.
 
@@ -59,7 +63,11 @@ class Bootstraps:
         task.add_done_callback(_log_bootstrap_failure)
 
     async def _read(
-        self, key: Hashable, update: TierUpdate, done: Callable[[TailState], None], failed: Callable[[], None]
+        self,
+        key: Hashable,
+        update: TierUpdate,
+        done: Callable[[TrailerState], None],
+        failed: Callable[[], None],
     ) -> None:
         """Read the state and report the outcome.
 
@@ -70,7 +78,7 @@ class Bootstraps:
             if self._source is None:
                 raise RemoteUnavailable("this broker has no bucket: see tiering_bucket")
             async with self._read_slots:
-                tail = await self._source.tail_state(update.segment_key, update.tiered_through)
+                trailer = await self._source.trailer_state(update.segment_key, update.tiered_through)
         except RemoteError as error:
             logger.warning(
                 "cannot read a new replica's state at offset %d from %s, retrying: %s",
@@ -86,7 +94,7 @@ class Bootstraps:
             failed()
         else:
             self._tasks.pop(key, None)
-            done(tail)
+            done(trailer)
 
     def cancel(self, key: Hashable) -> None:
         """Cancel the read for `key`, if there is one. Neither of its callbacks is called."""

@@ -43,7 +43,7 @@ from strandline_broker.net.peers import PeerCompressionError, PeerConnection, Pe
 from strandline_broker.replica.bootstraps import Bootstraps
 from strandline_broker.replica.compaction import has_unverifiable_gaps, learn_compaction, missed_removal
 from strandline_broker.replica.follower_session import FollowerSession
-from strandline_broker.replica.remote import TailState
+from strandline_broker.replica.remote import TrailerState
 from strandline_cluster.network.backoff import Backoff
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.batch import HEADER_SIZE, read_header
@@ -966,13 +966,13 @@ class LeaderFetcher:
         """Restart the log after the records in the bucket, because the leader no longer has the fetch offset on its disk.
 
         The follower skips those records, but needs the state that they produce: the leader epochs and the producers'
-        sequence numbers and transactions (`TailState`). The branches below differ in where that state comes from.
+        sequence numbers and transactions (`TrailerState`). The branches below differ in where that state comes from.
         """
         log_start = row.log_start_offset
         if update.start is not None:
             # The response includes the state.
             try:
-                tail = TailState(update.start.epochs, decode_producers(update.start.producers))
+                trailer = TrailerState(update.start.epochs, decode_producers(update.start.producers))
             except CorruptSnapshot as error:
                 logger.error(
                     "%r: broker %d sent an invalid producer snapshot: %s",
@@ -982,14 +982,14 @@ class LeaderFetcher:
                 )
                 self._retry_later(followed)
             else:
-                self._start_over(followed, update.start.offset, log_start, tail)
+                self._start_over(followed, update.start.offset, log_start, trailer)
         elif update.segment_key and update.tiered_through >= update.local_log_start:
             # The state is in the bucket. The partition is not fetched until that read has ended.
             self._delay(followed, math.inf)
             self._bootstraps.begin(
                 followed.key,
                 update,
-                lambda tail: self._start_over(followed, update.tiered_through, log_start, tail),
+                lambda trailer: self._start_over(followed, update.tiered_through, log_start, trailer),
                 lambda: self._retry_later(followed),
             )
         elif log_start >= update.local_log_start:
@@ -999,7 +999,9 @@ class LeaderFetcher:
             # The leader has not loaded the manifest yet.
             self._delay(followed, followed.next_backoff_s())
 
-    def _start_over(self, followed: _Followed, offset: int, log_start: int, tail: TailState | None) -> None:
+    def _start_over(
+        self, followed: _Followed, offset: int, log_start: int, trailer: TrailerState | None
+    ) -> None:
         """Restart a tiered log at `offset`, and resume fetching it."""
         partition = followed.partition
         if (
@@ -1010,7 +1012,7 @@ class LeaderFetcher:
             return  # the partition's role has changed while the state was read
         try:
             partition.start_tiering().raise_log_start(log_start)
-            partition.start_over(offset, tail)
+            partition.start_over(offset, trailer)
         except KafkaError as error:
             logger.error("%r: %s", partition, error)
             self._retry_later(followed)

@@ -67,7 +67,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.log import Log
     from strandline_broker.log.producers import ProducerEntry, Verification
     from strandline_broker.replica.probe import PartitionProbe
-    from strandline_broker.replica.remote import TailState
+    from strandline_broker.replica.remote import TrailerState
     from strandline_cluster.model import PartitionState, ReplicaRef
     from strandline_protocol.file_range import FileRange
 
@@ -1179,8 +1179,8 @@ class Partition:
         self._wake_stable()
         self._notify_followers()
 
-    def start_over(self, offset: int, tail: TailState | None = None) -> None:
-        """Discard the log and restart it at `offset`. `tail` is the state of the earlier records in the bucket.
+    def start_over(self, offset: int, trailer: TrailerState | None = None) -> None:
+        """Discard the log and restart it at `offset`. `trailer` is the state of the earlier records in the bucket.
 
         A follower gets `offset` from its leader. An aligning leader gets it from the manifest and starts its epoch there.
         The log rejects appends until the change is durable. Raises KafkaError(KAFKA_STORAGE_ERROR).
@@ -1192,7 +1192,7 @@ class Partition:
             logger.warning(
                 "%r: discarding the log [%d, %d) and starting over at %d", self, start, end, offset
             )
-        self.log.reset_to(offset, *(tail or ()))
+        self.log.reset_to(offset, *(trailer or ()))
         self.high_watermark = offset
         if self.leadership is not None:
             self.log.epochs.assign(self.leader_epoch, offset)

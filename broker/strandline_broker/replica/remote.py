@@ -106,7 +106,7 @@ class RemoteLog(Protocol):
         ...
 
 
-class TailState(NamedTuple):
+class TrailerState(NamedTuple):
     """What a new replica must know about the records that it does not copy.
 
     A new replica copies only the tail of the log, and leaves the earlier records to the bucket. It still needs their
@@ -127,6 +127,6 @@ class TierBootstrap(Protocol):
     See docs/design/tiering.md#claim-then-read-write-then-look.
     """
 
-    async def tail_state(self, segment_key: str, offset: int) -> TailState:
+    async def trailer_state(self, segment_key: str, offset: int) -> TrailerState:
         """Return the state at `offset`, the end of the segment object `segment_key`. Raises RemoteError."""
         ...

@@ -7,7 +7,7 @@ compare the two with a `BatchCheck`.
 An object can be large, so the check takes the log in chunks, which may end in the middle of a batch:
 
     check = BatchCheck(entry)
-    check.expect_indexes(tail)    # optional: also compare the indexes with the batches
+    check.expect_indexes(trailer)    # optional: also compare the indexes with the batches
     for chunk in chunks:
         check.feed(chunk)
     check.end()
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from strandline_protocol.batch import BatchHeader
     from strandline_tiered.formats.manifest import Entry
-    from strandline_tiered.formats.segment_object import Tail
+    from strandline_tiered.formats.segment_object import Trailer
 
 
 class BatchCheck:
@@ -48,9 +48,9 @@ class BatchCheck:
         self._start_seen = False
         self._indexes: _IndexCheck | None = None
 
-    def expect_indexes(self, tail: Tail) -> None:
-        """Also compare the batches with the indexes in the object's `tail`. Call this before `feed`."""
-        self._indexes = _IndexCheck(*tail.index_entries())
+    def expect_indexes(self, trailer: Trailer) -> None:
+        """Also compare the batches with the indexes in the object's `trailer`. Call this before `feed`."""
+        self._indexes = _IndexCheck(*trailer.index_entries())
 
     def feed(self, data: memoryview) -> None:
         """Check the batches that the next chunk of the log completes, and keep the remaining bytes. Raises FormatError."""

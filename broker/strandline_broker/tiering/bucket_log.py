@@ -3,7 +3,7 @@
 Each broker has one `BucketReader`, which owns the caches. It creates a `BucketLog` for each tiered partition that the
 broker leads. The replica code uses the two through the interfaces `TierBootstrap` and `RemoteLog`.
 
-A segment object has the segment's batches, followed by a *tail* with its indexes and producer state. A *position* is a
+A segment object has the segment's batches, followed by a *trailer* with its indexes and producer state. A *position* is a
 byte offset within a segment object.
 
 Reading an offset takes three steps:
@@ -34,7 +34,7 @@ from strandline_broker.replica.remote import (
     RemoteGone,
     RemoteLost,
     RemoteUnavailable,
-    TailState,
+    TrailerState,
 )
 from strandline_broker.tiering.object_times import ObjectTimes
 from strandline_broker.tiering.page_cache import BucketCache
@@ -45,7 +45,7 @@ from strandline_tiered.formats.manifest import Entry, PageRef, find_in
 from strandline_tiered.formats.manifest_format import load_page
 from strandline_tiered.formats.point_cut import OpenTransaction
 from strandline_tiered.formats.point_objects import producer_snapshot
-from strandline_tiered.formats.segment_object import FOOTER_BYTES, Tail, parse_footer, parse_tail
+from strandline_tiered.formats.segment_object import FOOTER_BYTES, Trailer, parse_footer, parse_trailer
 from strandline_tiered.reading.losses import readable_from
 from strandline_tiered.reading.remote_reader import ReaderConfig, RemoteReader, SegmentRef
 from strandline_tiered.reading.scans import MAX_SCANS
@@ -128,7 +128,9 @@ class BucketReader:
 
         return await self._pages.get(key, load)
 
-    async def state_at(self, keys: PartitionKeys, last: Entry | PageRef | None, epochs: History) -> TailState:
+    async def state_at(
+        self, keys: PartitionKeys, last: Entry | PageRef | None, epochs: History
+    ) -> TrailerState:
         """Return the epochs and producer state at the end of a manifest, given its last part and epoch history.
 
         Raises RemoteUnavailable, RemoteCorrupt.
@@ -143,23 +145,23 @@ class BucketReader:
             last = entries[-1]
         epoch_starts = [(start.epoch, start.start_offset) for start in epochs]
         if last is None:
-            return TailState(epoch_starts, [])
-        tail = await self.tail_state(last.key(keys), last.end_offset)
-        return TailState(epoch_starts, tail.producers)
+            return TrailerState(epoch_starts, [])
+        trailer = await self.trailer_state(last.key(keys), last.end_offset)
+        return TrailerState(epoch_starts, trailer.producers)
 
-    async def tail_state(self, segment_key: str, offset: int) -> TailState:
-        """See `TierBootstrap.tail_state`. The offset lies within the object if a takeover has cut its entry."""
+    async def trailer_state(self, segment_key: str, offset: int) -> TrailerState:
+        """See `TierBootstrap.trailer_state`. The offset lies within the object if a takeover has cut its entry."""
         try:
             size = (await self._store.head(segment_key)).size
             footer_data = await self._store.get(segment_key, max(size - FOOTER_BYTES, 0), size)
             footer = parse_footer(footer_data, size)
-            tail_data = await self._store.get(segment_key, footer.log_bytes, size)
-            tail = parse_tail(tail_data, size)
-            companions = tail.companions
+            trailer_data = await self._store.get(segment_key, footer.log_bytes, size)
+            trailer = parse_trailer(trailer_data, size)
+            companions = trailer.companions
             if footer.info.base_offset < offset < footer.info.end_offset:
                 companions = companions._replace(
                     epochs=tuple(epoch for epoch in companions.epochs if epoch.start_offset < offset),
-                    producers=_snapshot_within(segment_key, tail, offset),
+                    producers=_snapshot_within(segment_key, trailer, offset),
                 )
             elif footer.info.end_offset != offset:
                 raise RemoteCorrupt(f"{segment_key} ends at {footer.info.end_offset}, not at {offset}")
@@ -168,7 +170,7 @@ class BucketReader:
             raise RemoteCorrupt(f"{segment_key}: {error}") from error
         except ObjectStoreError as error:
             raise RemoteUnavailable(f"{segment_key}: {error}") from error
-        return TailState(list(companions.epochs), producers)
+        return TrailerState(list(companions.epochs), producers)
 
 
 class BucketLog:
@@ -302,8 +304,8 @@ class BucketLog:
         """Return the aborted transactions that overlap an entry from `offset` on."""
         if not entry.has_aborted_transactions:
             return []
-        tail = await self._reader.segments.summary(self._segment_ref(entry))
-        return _aborted_between(entry.key(self._keys), tail, offset, entry.end_offset)
+        trailer = await self._reader.segments.summary(self._segment_ref(entry))
+        return _aborted_between(entry.key(self._keys), trailer, offset, entry.end_offset)
 
     async def end_of_object(self, offset: int) -> int:
         """Return the end of the entry that holds `offset`, or of its page if that is unreadable. Raises RemoteError."""
@@ -436,8 +438,8 @@ class BucketLog:
     async def _position_of(self, entry: Entry, offset: int) -> int:
         """Return the position of a batch at or before the one that holds `offset`. A wrong index entry is ignored."""
         segment, reader = self._segment_ref(entry), self._reader.segments
-        tail = await reader.tail(segment)
-        index_entry = tail.offset_entry(offset)
+        trailer = await reader.trailer(segment)
+        index_entry = trailer.offset_entry(offset)
         if index_entry is None:
             return 0
         last_offset, position = index_entry
@@ -446,8 +448,8 @@ class BucketLog:
 
     async def _older_until(self, entry: Entry, timestamp: int) -> int:
         """Return an offset below which all records are older than `timestamp`. A wrong index entry is ignored."""
-        tail = await self._reader.segments.tail(self._segment_ref(entry))
-        index_entry = tail.time_entry(timestamp)
+        trailer = await self._reader.segments.trailer(self._segment_ref(entry))
+        index_entry = trailer.time_entry(timestamp)
         if index_entry is None:
             return 0
         indexed_timestamp, indexed_offset = index_entry
@@ -509,10 +511,10 @@ class BucketLog:
             await asyncio.sleep(0)  # a cached read does not yield
 
 
-def _aborted_between(key: str, tail: Tail, start: int, end: int) -> list[AbortedTransaction]:
+def _aborted_between(key: str, trailer: Trailer, start: int, end: int) -> list[AbortedTransaction]:
     """Return an object's aborted transactions that begin below `end`, and whose markers are at or after `start`."""
     try:
-        aborted = decode_aborted(tail.aborted_transactions)
+        aborted = decode_aborted(trailer.aborted_transactions)
     except DecodeError as error:
         raise RemoteCorrupt(f"{key}: {error}") from error
     return [
@@ -522,7 +524,7 @@ def _aborted_between(key: str, tail: Tail, start: int, end: int) -> list[Aborted
     ]
 
 
-def _snapshot_within(key: str, tail: Tail, offset: int) -> bytes:
+def _snapshot_within(key: str, trailer: Trailer, offset: int) -> bytes:
     """Return a producer snapshot for an offset within an object, whose own snapshot describes its end.
 
     The result has only the open transactions that were aborted later, because the leader must write their markers again.
@@ -530,9 +532,9 @@ def _snapshot_within(key: str, tail: Tail, offset: int) -> bytes:
     """
     transactions = [
         OpenTransaction(aborted.producer_id, 0, aborted.first_offset)
-        for aborted in _aborted_between(key, tail, offset, offset)
+        for aborted in _aborted_between(key, trailer, offset, offset)
     ]
-    return producer_snapshot(transactions, tail.footer.info.max_timestamp)
+    return producer_snapshot(transactions, trailer.footer.info.max_timestamp)
 
 
 def _overlaps(part: Entry | PageRef, start: int, end: int) -> bool:

@@ -29,7 +29,7 @@ from strandline_operator.controller.bucket.flush import request_flush
 from strandline_operator.controller.world import ANNOTATION_UNDELETE
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode
-from strandline_tiered.formats.segment_object import build, parse_tail
+from strandline_tiered.formats.segment_object import build, parse_trailer
 from strandline_tiered.protocol import machine as protocol
 from strandline_tiered.protocol.rules import RULES
 from strandline_tiered.reading.segment_check import check_deeply
@@ -446,10 +446,10 @@ def test_damage_stops_a_download_until_the_user_accepts_the_loss(tmp_path, has_v
                 await topic.upload()
             key = topic.segment_keys()[1]
             data = bucket.objects[key]
-            tail, damaged = parse_tail(data, len(data)), data.replace(b"b" * 9, b"bbbbcbbbb")
-            log = PartsSource([damaged[: tail.footer.log_bytes]])
+            trailer, damaged = parse_trailer(data, len(data)), data.replace(b"b" * 9, b"bbbbcbbbb")
+            log = PartsSource([damaged[: trailer.footer.log_bytes]])
             await bucket.put(
-                key, build(tail.footer.info, log, tail.companions) if has_valid_blocks else [damaged]
+                key, build(trailer.footer.info, log, trailer.companions) if has_valid_blocks else [damaged]
             )
 
     async def new():

@@ -18,7 +18,7 @@ from strandline_broker.log.log import Log
 from strandline_broker.log.producers import decode
 from strandline_broker.replica import uncoordinated
 from strandline_broker.replica.partition import FlushMode, Partition
-from strandline_broker.replica.remote import TailState
+from strandline_broker.replica.remote import TrailerState
 from strandline_broker.tiering.bucket_log import BucketReader
 from strandline_broker.tiering.past_producers import producers_at
 from strandline_cluster.model import ReplicaRef
@@ -227,7 +227,7 @@ class World:
         reader = BucketReader(self.store, MEMORY_BYTES)
         last = self.manifest.parts[-1]
 
-        async def known() -> tuple[TailState, set[tuple[int, int]]]:
+        async def known() -> tuple[TrailerState, set[tuple[int, int]]]:
             remote = reader.log_of(KEYS, self.manifest)
             tail = await reader.state_at(KEYS, cast("Any", last), self.manifest.epochs)
             return tail, {

@@ -2,7 +2,7 @@
 
 from strandline_broker.log.log import Log
 from strandline_broker.log.segments.scan import CorruptBatch, iter_verified
-from strandline_tiered.formats.segment_object import Tail
+from strandline_tiered.formats.segment_object import Trailer
 
 
 def corrupt_batches(log: Log) -> list[CorruptBatch]:
@@ -21,10 +21,10 @@ def corrupt_batches(log: Log) -> list[CorruptBatch]:
     return findings
 
 
-def position_of_time(tail: Tail, timestamp: int) -> int:
+def position_of_time(trailer: Trailer, timestamp: int) -> int:
     """Return a position from which to scan for the first record with a timestamp (ms) at or after this one."""
-    entry = tail.time_entry(timestamp)
+    entry = trailer.time_entry(timestamp)
     if entry is None:
         return 0
     _, offset = entry
-    return tail.position_of(offset)
+    return trailer.position_of(offset)

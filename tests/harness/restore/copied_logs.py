@@ -21,7 +21,7 @@ from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_cluster.bucket.restore_status import RecoveryTarget
 from strandline_protocol.batch import iter_batches, iter_records
 from strandline_tiered.formats.manifest import Manifest, check
-from strandline_tiered.formats.segment_object import parse_tail
+from strandline_tiered.formats.segment_object import parse_trailer
 from strandline_tiered.reading.cluster_catalog import read_stored_cluster
 from strandline_tiered.reading.segment_check import check_deeply
 from strandline_tiered.stores.object_store import ObjectStore
@@ -93,7 +93,7 @@ async def copy_of(copy: Copy, log) -> CopiedLog:
     for entry in manifest.entries:
         await check_deeply(copy.bucket, keys, entry, BatchCheck, with_indexes=True)
         content = await copy.bucket.get(entry.key(keys))
-        companions = parse_tail(content, len(content)).companions
+        companions = parse_trailer(content, len(content)).companions
         aborted = decode_aborted(companions.aborted_transactions)
         batches = list(iter_batches(content[: entry.log_bytes]))
         assert batches[-1][1].next_offset == entry.end_offset, "a reader needs a batch for the last offset"

@@ -14,7 +14,7 @@ from strandline_backup.restore.restorer import Progress
 from strandline_backup.restore.source import Source
 from strandline_broker.log.state.transactions import decode_aborted
 from strandline_cluster.bucket.restore_status import RecoveryTarget
-from strandline_tiered.formats.segment_object import parse_tail
+from strandline_tiered.formats.segment_object import parse_trailer
 from strandline_tiered.reading.cluster_catalog import read_stored_cluster
 
 _NEW_ID = UUID(int=1, version=4)
@@ -46,7 +46,7 @@ def _records_of(bucket, partition):
     for part in partition.manifest.parts:
         for entry in partition.entries_of(part):
             data = bucket.objects[entry.key(partition.keys)]
-            companions = parse_tail(data[entry.log_bytes :], entry.object_bytes).companions
+            companions = parse_trailer(data[entry.log_bytes :], entry.object_bytes).companions
             aborted = [
                 (abort.producer_id, abort.first_offset)
                 for abort in decode_aborted(companions.aborted_transactions)

@@ -113,7 +113,7 @@ def test_reads_larger_than_the_memory_are_complete_and_run_one_at_a_time() -> No
     virtually(scenario)
 
 
-def test_an_object_whose_tail_exceeds_the_memory_is_readable() -> None:
+def test_an_object_whose_trailer_exceeds_the_memory_is_readable() -> None:
     async def scenario() -> None:
         bucket = Bucket()
         companions = companions_of(40)._replace(producers=bytes(3 * MIB))
@@ -149,7 +149,7 @@ def test_concurrent_reads_of_one_chunk_share_a_request() -> None:
         reader = bucket.reader()
         results = await asyncio.gather(*(reader.read(bucket.segments[0], 5, 50) for _ in range(500)))
         assert set(results) == {bucket.logs[0][5:55]}
-        assert len(bucket.requests) == 2  # chunk and tail
+        assert len(bucket.requests) == 2  # chunk and trailer
 
     virtually(scenario)
 
@@ -221,7 +221,7 @@ def test_consumed_chunks_do_not_evict_the_read_ahead_of_another_reader() -> None
             await asyncio.gather(*(consume(reader, segment, position, step) for segment in bucket.segments))
             await asyncio.sleep(0.01)
         assert reader.counters.unused == 0
-        # 12 chunks and a tail of each, and few of them twice: memory is really short.
+        # 12 chunks and a trailer of each, and few of them twice: memory is really short.
         assert len(bucket.requests) < 1.25 * 4 * 13
 
     virtually(scenario)
@@ -337,11 +337,11 @@ def test_a_manifest_that_is_wrong_about_an_object_is_noticed() -> None:
     virtually(scenario)
 
 
-def test_lookups_by_time_and_offset_need_only_the_tail() -> None:
+def test_lookups_by_time_and_offset_need_only_the_trailer() -> None:
     async def scenario() -> None:
         bucket = Bucket(2 * MIB)
         reader = bucket.reader()
-        assert position_of_time(await reader.tail(bucket.segments[0]), 1000 + 10 * 9) == 8000
+        assert position_of_time(await reader.trailer(bucket.segments[0]), 1000 + 10 * 9) == 8000
         assert await reader.locate(bucket.segments[0], 113) == 12_000
         assert len(bucket.requests) == 1
 

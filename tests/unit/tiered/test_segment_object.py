@@ -21,7 +21,7 @@ from strandline_tiered.formats.segment_object import (
     SegmentInfo,
     build,
     parse_footer,
-    parse_tail,
+    parse_trailer,
 )
 from strandline_tiered.stores.object_store import PartsSource, SourceFailed, as_source, pieces
 
@@ -65,9 +65,9 @@ def test_golden_bytes() -> None:
     made = build(info, PartsSource([b"log bytes"]), companions)
     assert whole(made) == GOLDEN
     assert crc32c(b"log bytes").to_bytes(4, "big") == GOLDEN[9:13]
-    tail = verify_segment(PartsSource([GOLDEN]))
-    assert tail.footer.info == info
-    assert tail.companions == companions
+    trailer = verify_segment(PartsSource([GOLDEN]))
+    assert trailer.footer.info == info
+    assert trailer.companions == companions
 
 
 def test_a_segment_comes_back_and_its_log_is_not_in_memory() -> None:
@@ -79,17 +79,17 @@ def test_a_segment_comes_back_and_its_log_is_not_in_memory() -> None:
     data = whole(made)
     assert len(data) == made.size
     assert data.startswith(log)
-    tail = parse_tail(data[made.log_bytes :], len(data))
-    assert tail.companions == companions_of(40)
-    # A read that reaches back further than the tail is as good.
-    assert parse_tail(data[made.log_bytes - 1000 :], len(data)).companions == companions_of(40)
-    assert verify_segment(made).footer == tail.footer == parse_footer(data[-FOOTER_BYTES:], len(data))
+    trailer = parse_trailer(data[made.log_bytes :], len(data))
+    assert trailer.companions == companions_of(40)
+    # A read that reaches back further than the trailer is as good.
+    assert parse_trailer(data[made.log_bytes - 1000 :], len(data)).companions == companions_of(40)
+    assert verify_segment(made).footer == trailer.footer == parse_footer(data[-FOOTER_BYTES:], len(data))
 
 
 @pytest.mark.parametrize(
     ("start", "length"), [(0, 10), (39_990, 10), (39_990, 30), (40_000, 30), (40_100, 5)]
 )
-def test_reads_cross_from_the_log_into_the_tail(start: int, length: int) -> None:
+def test_reads_cross_from_the_log_into_the_trailer(start: int, length: int) -> None:
     log, made = make_object()
     assert len(log) == made.log_bytes == 40_000
     assert bytes(made.read(start, length)) == whole(made)[start : start + length]
@@ -97,10 +97,10 @@ def test_reads_cross_from_the_log_into_the_tail(start: int, length: int) -> None
 
 def test_an_empty_segment_is_one_too() -> None:
     made = build(info_of(5, 0), PartsSource([]), Companions())
-    tail = verify_segment(made)
+    trailer = verify_segment(made)
     assert made.size == FOOTER_BYTES
-    assert tail.companions == Companions()
-    assert tail.position_of(5) == position_of_time(tail, 0) == 0
+    assert trailer.companions == Companions()
+    assert trailer.position_of(5) == position_of_time(trailer, 0) == 0
 
 
 @pytest.mark.parametrize("every", [1, 4, 100])
@@ -108,32 +108,32 @@ def test_lookups_begin_at_or_before_what_is_sought_and_not_far_before(every: int
     records = 40
     log = pattern(records * RECORD_BYTES)
     made = build(info_of(100, records), FileLike(log), companions_of(records, every))
-    tail = verify_segment(made)
+    trailer = verify_segment(made)
     for record in range(records):
-        for found in (tail.position_of(100 + record), position_of_time(tail, 1000 + 10 * record)):
+        for found in (trailer.position_of(100 + record), position_of_time(trailer, 1000 + 10 * record)):
             assert max(0, record - every) * RECORD_BYTES <= found <= record * RECORD_BYTES
-    assert tail.position_of(0) == position_of_time(tail, -1) == 0
-    assert tail.position_of(1 << 40) <= len(log)
-    assert position_of_time(tail, 1 << 60) <= len(log)
+    assert trailer.position_of(0) == position_of_time(trailer, -1) == 0
+    assert trailer.position_of(1 << 40) <= len(log)
+    assert position_of_time(trailer, 1 << 60) <= len(log)
 
 
 def test_a_changed_block_of_the_log_is_noticed_wherever_it_is_read() -> None:
     log = bytearray(pattern(3 * BLOCK_BYTES + 100))
-    tail = verify_segment(build(info_of(0, 1), FileLike(bytes(log)), Companions()))
-    tail.check(0, log)
-    tail.check(BLOCK_BYTES, log[BLOCK_BYTES:])
-    tail.check(BLOCK_BYTES, log[BLOCK_BYTES : 2 * BLOCK_BYTES])
-    tail.check(500, log[500 : BLOCK_BYTES + 9])  # no whole block: nothing to say
+    trailer = verify_segment(build(info_of(0, 1), FileLike(bytes(log)), Companions()))
+    trailer.check(0, log)
+    trailer.check(BLOCK_BYTES, log[BLOCK_BYTES:])
+    trailer.check(BLOCK_BYTES, log[BLOCK_BYTES : 2 * BLOCK_BYTES])
+    trailer.check(500, log[500 : BLOCK_BYTES + 9])  # no whole block: nothing to say
     with pytest.raises(FormatError):
-        tail.check(3 * BLOCK_BYTES, bytes(log[3 * BLOCK_BYTES :]) + b"x")
+        trailer.check(3 * BLOCK_BYTES, bytes(log[3 * BLOCK_BYTES :]) + b"x")
     for place in (0, BLOCK_BYTES + 5, 3 * BLOCK_BYTES + 99):
         changed = bytearray(log)
         changed[place] ^= 1
         with pytest.raises(FormatError, match="checksum"):
-            tail.check(0, changed)
+            trailer.check(0, changed)
         block = place // BLOCK_BYTES * BLOCK_BYTES
         with pytest.raises(FormatError, match="checksum"):
-            tail.check(block, changed[block : block + BLOCK_BYTES])
+            trailer.check(block, changed[block : block + BLOCK_BYTES])
 
 
 def test_every_changed_byte_and_every_cut_is_noticed() -> None:

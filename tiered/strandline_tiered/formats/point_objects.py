@@ -26,10 +26,10 @@ from strandline_tiered.formats.point_cut import Cut, Derivation, OpenTransaction
 from strandline_tiered.formats.segment_object import (
     Companions,
     SegmentInfo,
-    Tail,
+    Trailer,
     indexes_below,
     object_bytes_of,
-    parse_tail,
+    parse_trailer,
 )
 from strandline_tiered.stores.object_store import ObjectStore
 
@@ -61,12 +61,12 @@ class _Abort(NamedTuple):
 
 
 class DerivedObject(NamedTuple):
-    """A derived object. Its log is the first `entry.log_bytes` of the source, which `source_tail` verifies."""
+    """A derived object. Its log is the first `entry.log_bytes` of the source, which `source_trailer` verifies."""
 
     entry: Entry
     info: SegmentInfo
     companions: Companions
-    source_tail: Tail
+    source_trailer: Trailer
 
 
 def first_changed_offset(cut: Cut) -> int:
@@ -75,16 +75,16 @@ def first_changed_offset(cut: Cut) -> int:
 
 
 async def derive(store: ObjectStore, key: str, derivation: Derivation) -> DerivedObject:
-    """Read the tail of the source at `key`, and the batch headers near the cut. Raises FormatError, ObjectStoreError."""
+    """Read the trailer of the source at `key`, and the batch headers near the cut. Raises FormatError, ObjectStoreError."""
     source, cut = derivation
-    tail = parse_tail(await store.get(key, source.log_bytes, source.object_bytes), source.object_bytes)
-    info = tail.footer.info
-    companions = tail.companions
+    trailer = parse_trailer(await store.get(key, source.log_bytes, source.object_bytes), source.object_bytes)
+    info = trailer.footer.info
+    companions = trailer.companions
     log_bytes = source.log_bytes
     end_offset = min(source.end_offset, cut.end_offset)
     if info.end_offset > end_offset:
         # The cut or the end of the entry lies within the object, so its log and its indexes are truncated.
-        log_bytes, scanned_ms = await _find_cut(store, key, tail, end_offset)
+        log_bytes, scanned_ms = await _find_cut(store, key, trailer, end_offset)
         if log_bytes <= source.start_position:
             raise FormatError(f"{key} has no batch below offset {end_offset}")
         offset_index, time_index, indexed_ms = indexes_below(companions, end_offset - info.base_offset)
@@ -112,20 +112,20 @@ async def derive(store: ObjectStore, key: str, derivation: Derivation) -> Derive
         max_timestamp=info.max_timestamp,
         has_aborted_transactions=bool(aborted),
     )
-    return DerivedObject(entry, info, companions, tail)
+    return DerivedObject(entry, info, companions, trailer)
 
 
-async def _find_cut(store: ObjectStore, key: str, tail: Tail, offset: int) -> tuple[int, int]:
+async def _find_cut(store: ObjectStore, key: str, trailer: Trailer, offset: int) -> tuple[int, int]:
     """Return the position of the batch at `offset`, and the largest timestamp between the last index entry and it.
 
     These bytes are verified later, when the log is copied.
     """
-    position = tail.position_of(offset - 1)
+    position = trailer.position_of(offset - 1)
     max_timestamp = NO_TIMESTAMP
     # The bytes of the last request, which begin at the position `data_start`.
     data = b""
     data_start = position
-    while position + _BATCH.size <= tail.footer.log_bytes:
+    while position + _BATCH.size <= trailer.footer.log_bytes:
         if position + _BATCH.size > data_start + len(data):
             data = await store.get(key, position, position + _SCAN_BYTES)
             data_start = position

@@ -1,12 +1,12 @@
 """The format of a segment object, which holds a sealed segment and all its metadata in one immutable object.
 
 docs/formats.md describes every byte. The log comes first, in Kafka's format, so a tool that reads `.log` files can read
-the beginning of an object. The *tail* follows the log:
+the beginning of an object. The *trailer* follows the log:
 
     log | block checksums | offset index | time index | aborted transactions | leader epochs | producers | footer
 
 A store checksums at most whole objects, but readers fetch ranges, so each block of the log has its own CRC-32C. A reader
-with the manifest entry fetches the tail, [log_bytes, object_bytes), in one request. A reader that knows only the
+with the manifest entry fetches the trailer, [log_bytes, object_bytes), in one request. A reader that knows only the
 object's size first fetches the fixed-length footer.
 """
 
@@ -39,15 +39,15 @@ _PIECES_PER_BLOCK = BLOCK_BYTES // PIECE_BYTES
 _HEAD = struct.Struct(">16siiqqqqQI")
 _SECTION = struct.Struct(">QI")
 _END = struct.Struct(">IHH8s")
-# The tail has six *sections* before the footer. The footer consists of `_HEAD` (the `SegmentInfo`, the log size and the
+# The trailer has six *sections* before the footer. The footer consists of `_HEAD` (the `SegmentInfo`, the log size and the
 # block size), one `_SECTION` (length and CRC-32C) for each section, and `_END` (CRC-32C, length, version and magic).
 _SECTIONS = 6
-# The positions of the sections in the tail. The last section has the producers.
+# The positions of the sections in the trailer. The last section has the producers.
 _BLOCK_CHECKSUMS, _OFFSET_INDEX, _TIME_INDEX, _ABORTED, _EPOCHS = range(5)
 FOOTER_BYTES = _HEAD.size + _SECTIONS * _SECTION.size + _END.size
 
-_PARSED_TAIL_BYTES = 4096
-"""Approximate memory of the Python objects in a `Tail`."""
+_PARSED_TRAILER_BYTES = 4096
+"""Approximate memory of the Python objects in a `Trailer`."""
 _CHECKSUM = struct.Struct(">I")
 _EPOCH = struct.Struct(">iq")
 _OFFSET_ENTRY = struct.Struct(">II")
@@ -138,23 +138,23 @@ class ChecksummedLog:
 
 
 class SegmentObject:
-    """A `Source` for a segment object. Only the tail is in memory, and the log is read from its own source."""
+    """A `Source` for a segment object. Only the trailer is in memory, and the log is read from its own source."""
 
-    __slots__ = ("_log", "_tail", "log_bytes", "size")
+    __slots__ = ("_log", "_trailer", "log_bytes", "size")
 
-    def __init__(self, log: Source, tail: Sequence[bytes]) -> None:
+    def __init__(self, log: Source, trailer: Sequence[bytes]) -> None:
         self._log = log
-        self._tail = PartsSource(tail)
+        self._trailer = PartsSource(trailer)
         self.log_bytes = log.size
-        self.size = log.size + self._tail.size
+        self.size = log.size + self._trailer.size
 
     def read(self, start: int, length: int) -> bytes | memoryview:
         """See `Source.read`."""
-        # The range may lie in the log, in the tail, or in both. This many of its bytes lie in the log.
+        # The range may lie in the log, in the trailer, or in both. This many of its bytes lie in the log.
         from_log = max(0, min(length, self.log_bytes - start))
         if from_log == length:
             return self._log.read(start, length)
-        rest = self._tail.read(max(0, start - self.log_bytes), length - from_log)
+        rest = self._trailer.read(max(0, start - self.log_bytes), length - from_log)
         return b"".join((self._log.read(start, from_log), rest)) if from_log else rest
 
 
@@ -180,7 +180,7 @@ def build(info: SegmentInfo, log: Source, companions: Companions) -> SegmentObje
 def encode_indexes(
     base_offset: int, offset_entries: Sequence[tuple[int, int]], time_entries: Sequence[tuple[int, int]]
 ) -> tuple[bytes, bytes]:
-    """Return the offset index and the time index with these entries. This is the inverse of `Tail.index_entries`."""
+    """Return the offset index and the time index with these entries. This is the inverse of `Trailer.index_entries`."""
     return (
         b"".join(_OFFSET_ENTRY.pack(offset - base_offset, position) for offset, position in offset_entries),
         b"".join(_TIME_ENTRY.pack(timestamp, offset - base_offset) for timestamp, offset in time_entries),
@@ -294,7 +294,7 @@ def parse_footer(data: Buffer, object_bytes: int) -> Footer:
     return Footer(SegmentInfo(UUID(bytes=topic_id), *numbers), log_bytes, block_bytes, tuple(ranges))
 
 
-class Tail:
+class Trailer:
     """The part of a segment object that follows the log. It locates offsets and timestamps, and verifies log bytes."""
 
     __slots__ = ("_sections", "footer", "size")
@@ -316,7 +316,7 @@ class Tail:
         """See `Companions.aborted_transactions`."""
         return self._sections[_ABORTED]
 
-    def summary(self) -> Tail:
+    def summary(self) -> Trailer:
         """Return a small copy with only the block checksums and the aborted transactions.
 
         A consumer that reads sequentially needs nothing else, so the cache can evict the indexes. The copy behaves as
@@ -324,8 +324,8 @@ class Tail:
         """
         checksums, _, _, aborted, _, _ = self._sections
         sections = (bytes(checksums), b"", b"", bytes(aborted), b"", b"")
-        size = len(checksums) + len(aborted) + _PARSED_TAIL_BYTES
-        return Tail(self.footer, tuple(map(memoryview, sections)), size)
+        size = len(checksums) + len(aborted) + _PARSED_TRAILER_BYTES
+        return Trailer(self.footer, tuple(map(memoryview, sections)), size)
 
     def offset_entry(self, offset: int) -> tuple[int, int] | None:
         """Return (last offset, position) of the last indexed batch that ends at or below `offset`, if there is one."""
@@ -391,20 +391,20 @@ def _field(entry: struct.Struct, index: memoryview, field: int) -> Callable[[int
     return read
 
 
-def parse_tail(data: Buffer, object_bytes: int) -> Tail:
+def parse_trailer(data: Buffer, object_bytes: int) -> Trailer:
     """Parse the end of an object. `data` must include everything after the log. Raises FormatError."""
     footer = parse_footer(data, object_bytes)
     # The footer gives positions in the whole object, but `data` lacks this many bytes at the beginning.
     skipped = object_bytes - len(data)
     if footer.log_bytes < skipped:
-        raise FormatError(f"the tail begins at {footer.log_bytes}, before what was read ({skipped})")
+        raise FormatError(f"the trailer begins at {footer.log_bytes}, before what was read ({skipped})")
     view = memoryview(data).toreadonly()
     sections = tuple(view[start - skipped : end - skipped] for start, end, _ in footer.section_ranges)
     for section, (start, _, checksum) in zip(sections, footer.section_ranges, strict=True):
         if crc32c(section) != checksum:
             raise FormatError(f"the section at {start} fails its checksum")
     _history(sections[_EPOCHS])  # Only validates the epochs.
-    return Tail(footer, sections, len(data))
+    return Trailer(footer, sections, len(data))
 
 
 def _history(section: memoryview) -> History:

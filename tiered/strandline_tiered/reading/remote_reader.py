@@ -6,7 +6,7 @@ terms:
 
 - A *block* is 1 MiB of a segment's log. Each block has a checksum, which the leader computed before the upload.
 - A *chunk* is the range that one request fetches. It consists of whole blocks, so all its bytes can be verified.
-- The *tail* of an object follows the log, and holds the block checksums, the indexes and the footer. Its *summary* is a
+- The *trailer* of an object follows the log, and holds the block checksums, the indexes and the footer. Its *summary* is a
   smaller copy that suffices to verify chunks.
 - A *scan* is a series of reads, each of which begins where the previous one ended. Its *window* is the number of bytes
   that are read ahead for it. `scans` divides the memory among the windows.
@@ -27,7 +27,7 @@ to the broker's disk, although the next scan can simply read ahead again.
 
 Memory, concurrent requests and queued requests are all limited. When the queue is full, callers get `Unavailable` and
 retry. No limit makes an object unreadable, however. Reads that exceed what the concurrent requests can fetch run one at
-a time. A huge tail is counted as only a quarter of the memory, so at most four such tails are held.
+a time. A huge trailer is counted as only a quarter of the memory, so at most four such trailers are held.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from strandline_tiered.formats.envelope import FormatError
-from strandline_tiered.formats.segment_object import BLOCK_BYTES, Tail, parse_tail
+from strandline_tiered.formats.segment_object import BLOCK_BYTES, Trailer, parse_trailer
 from strandline_tiered.reading.chunk_cache import ChunkCache, ChunkName
 from strandline_tiered.reading.disk_cache import MAX_PENDING, DiskCache
 from strandline_tiered.reading.scans import GROWTH, Scan, Scans
@@ -55,8 +55,8 @@ _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}(?=/)")
 
 ATTEMPTS = 3
 """Number of fetches that must fail the checksum before the object itself is considered corrupt."""
-TAIL_SLOTS = 8
-"""Number of concurrent tail fetches. Tails in flight use at most half of the memory, and chunks the other half."""
+TRAILER_SLOTS = 8
+"""Number of concurrent trailer fetches. Trailers in flight use at most half of the memory, and chunks the other half."""
 _MIN_SAVED_BYTES = 32 << 10
 """The unread end of a chunk is copied only if that frees more than this."""
 _CHUNKS_PER_WINDOW = 3
@@ -71,13 +71,13 @@ class SegmentRef(NamedTuple):
     log_bytes: int
 
     @property
-    def tail_name(self) -> ChunkName:
-        """The name of the tail in the cache."""
+    def trailer_name(self) -> ChunkName:
+        """The name of the trailer in the cache."""
         return ChunkName(self.key, self.log_bytes)
 
     @property
     def summary_name(self) -> ChunkName:
-        """The name of the tail's summary in the cache. Its position is the end of the object, where no chunk can begin."""
+        """The name of the trailer's summary in the cache. Its position is the object's end, where no chunk can begin."""
         return ChunkName(self.key, self.object_bytes)
 
 
@@ -100,7 +100,7 @@ class ReaderConfig:
     max_requests: int = 16
     """Maximum number of concurrent chunk fetches."""
     max_waiting: int = 128
-    """Maximum number of running and queued fetches of chunks and tails."""
+    """Maximum number of running and queued fetches of chunks and trailers."""
 
     def __post_init__(self) -> None:
         if self.chunk_bytes <= 0 or self.chunk_bytes % BLOCK_BYTES:
@@ -114,7 +114,7 @@ class ReaderCounters:
 
     def __init__(self) -> None:
         self.requests = 0
-        """GETs of chunks and tails."""
+        """GETs of chunks and trailers."""
         self.bytes_fetched = 0
         self.bytes_read = 0
         """Bytes of logs handed to callers."""
@@ -162,7 +162,7 @@ class _Slots:
 
 
 class RemoteReader:
-    """Reads chunks and tails of segment objects. Safe for concurrent use by the tasks of one event loop."""
+    """Reads chunks and trailers of segment objects. Safe for concurrent use by the tasks of one event loop."""
 
     def __init__(
         self, store: ObjectStore, config: ReaderConfig | None = None, *, disk: DiskCache | None = None
@@ -172,15 +172,15 @@ class RemoteReader:
         # Chunks queued for the disk cache also occupy memory.
         limit = config.memory_bytes - (0 if disk is None else MAX_PENDING * config.chunk_bytes)
         if limit < 2 * config.chunk_bytes:
-            raise ValueError("memory_bytes must hold two chunks, because tails use half of it")
-        self._max_tail_bytes = limit // 4
+            raise ValueError("memory_bytes must hold two chunks, because trailers use half of it")
+        self._max_trailer_bytes = limit // 4
         self._max_flight_bytes = min(limit // 2, config.max_requests * config.chunk_bytes)
-        self._cache: ChunkCache[bytes | Tail] = ChunkCache(limit)
+        self._cache: ChunkCache[bytes | Trailer] = ChunkCache(limit)
         self._disk = disk
         self._chunk_slots = _Slots(config.max_requests, self._max_flight_bytes)
-        self._tail_slots = _Slots(TAIL_SLOTS, limit // 2)
+        self._trailer_slots = _Slots(TRAILER_SLOTS, limit // 2)
         self._long_read_lock = asyncio.Lock()
-        # The running and queued fetches of chunks and tails.
+        # The running and queued fetches of chunks and trailers.
         self._fetches: dict[ChunkName, asyncio.Task[Any]] = {}
         # Read-ahead fetches that no caller has requested yet.
         self._unrequested: set[ChunkName] = set()
@@ -294,22 +294,26 @@ class RemoteReader:
         if then is not None and window_end > segment.log_bytes:
             self._read_ahead(then, 0, window_end - segment.log_bytes, Scan(scan.window_bytes))
 
-    async def summary(self, segment: SegmentRef) -> Tail:
+    async def summary(self, segment: SegmentRef) -> Trailer:
         """Return an object's block checksums and aborted transactions. Raises the same errors as `read`.
 
-        The result is the cached summary, or else the whole tail. Prefer this to `tail` if the indexes are not needed,
+        The result is the cached summary, or else the whole trailer. Prefer this to `trailer` if the indexes are not needed,
         because a summary stays cached longer.
         """
-        return self._cached_summary(segment) or await self.tail(segment)
+        return self._cached_summary(segment) or await self.trailer(segment)
 
-    async def tail(self, segment: SegmentRef) -> Tail:
+    async def trailer(self, segment: SegmentRef) -> Trailer:
         """Return the indexes and footer that follow the log. Raises the same errors as `read`."""
-        tail_or_fetch = self._tail_or_fetch(segment)
-        return tail_or_fetch if isinstance(tail_or_fetch, Tail) else await asyncio.shield(tail_or_fetch)
+        trailer_or_fetch = self._trailer_or_fetch(segment)
+        return (
+            trailer_or_fetch
+            if isinstance(trailer_or_fetch, Trailer)
+            else await asyncio.shield(trailer_or_fetch)
+        )
 
     async def locate(self, segment: SegmentRef, offset: int) -> int:
         """Return a position at or before the batch that holds `offset`. Raises the same errors as `read`."""
-        return (await self.tail(segment)).position_of(offset)
+        return (await self.trailer(segment)).position_of(offset)
 
     def forget(self, *keys: str) -> None:
         """Drop the cached data of deleted objects, in one pass over the caches."""
@@ -383,23 +387,25 @@ class RemoteReader:
             chunk.name, lambda: self._fetch_chunk(segment, chunk, sequential=sequential)
         )
 
-    def _cached_summary(self, segment: SegmentRef) -> Tail | None:
+    def _cached_summary(self, segment: SegmentRef) -> Trailer | None:
         summary = self._cache.get(segment.summary_name)
-        return summary if isinstance(summary, Tail) else None
+        return summary if isinstance(summary, Trailer) else None
 
-    def _tail_or_fetch(self, segment: SegmentRef, *, for_chunk: bool = False) -> Tail | asyncio.Task[Tail]:
-        """Return the cached tail or the task that fetches it. Raises Unavailable if the queue is full.
+    def _trailer_or_fetch(
+        self, segment: SegmentRef, *, for_chunk: bool = False
+    ) -> Trailer | asyncio.Task[Trailer]:
+        """Return the cached trailer or the task that fetches it. Raises Unavailable if the queue is full.
 
         `for_chunk` skips that limit. The fetch of a chunk was already admitted, and cannot finish without the
         checksums.
         """
-        name = segment.tail_name
+        name = segment.trailer_name
         cached = self._cache.get(name)
-        if isinstance(cached, Tail):
+        if isinstance(cached, Trailer):
             return cached
         if not for_chunk:
             self._reject_if_queue_full(name)
-        return self._join_or_start_fetch(name, lambda: self._fetch_tail(segment, name))
+        return self._join_or_start_fetch(name, lambda: self._fetch_trailer(segment, name))
 
     def _reject_if_queue_full(self, name: ChunkName) -> None:
         """Raise Unavailable if `name` needs a new fetch and the queue is full. A running fetch can always be shared."""
@@ -469,22 +475,22 @@ class RemoteReader:
         sizes = self._fetch_sizes.values()
         return len(sizes) < self._config.max_requests and sum(sizes) + size <= self._max_flight_bytes
 
-    async def _fetch_tail(self, segment: SegmentRef, name: ChunkName) -> Tail:
-        """Download a tail, and cache both the tail and its summary."""
-        size = min(segment.object_bytes - segment.log_bytes, self._max_tail_bytes)
-        async with self._tail_slots.hold(size):
+    async def _fetch_trailer(self, segment: SegmentRef, name: ChunkName) -> Trailer:
+        """Download a trailer, and cache both the trailer and its summary."""
+        size = min(segment.object_bytes - segment.log_bytes, self._max_trailer_bytes)
+        async with self._trailer_slots.hold(size):
             self._reserve(size)
             try:
-                tail = await self._get_tail(segment)
+                trailer = await self._get_trailer(segment)
             except BaseException:
                 self._cache.release(size)
                 raise
-            self._cache.fill(name, tail, size, unused=False)
-            # Later chunks need only the summary, so the full tail may be evicted early.
+            self._cache.fill(name, trailer, size, unused=False)
+            # Later chunks need only the summary, so the full trailer may be evicted early.
             self._cache.retire(name)
-            summary = tail.summary()
-            self._cache_copy(segment.summary_name, summary, min(summary.size, self._max_tail_bytes))
-            return tail
+            summary = trailer.summary()
+            self._cache_copy(segment.summary_name, summary, min(summary.size, self._max_trailer_bytes))
+            return trailer
 
     async def _fetch_chunk(self, segment: SegmentRef, chunk: _Chunk, *, sequential: bool) -> bytes:
         """Load a chunk from the disk cache or else from the bucket, and add it to the memory cache."""
@@ -507,7 +513,7 @@ class RemoteReader:
             self._cache.fill(name, data, size, unused=name in self._unrequested, sequential=sequential)
             return data
 
-    def _cache_copy(self, name: ChunkName, value: bytes | Tail, size: int) -> None:
+    def _cache_copy(self, name: ChunkName, value: bytes | Trailer, size: int) -> None:
         """Cache a copy of a part of another entry, namely a summary or the unread end of a chunk.
 
         The copy is only an optimization, so it is dropped if the fetches in flight leave no room.
@@ -524,26 +530,30 @@ class RemoteReader:
             elif self._disk is not None and not evicted.sequential and isinstance(evicted.value, bytes):
                 self._disk.offer(evicted.name, evicted.value)
 
-    async def _get_tail(self, segment: SegmentRef) -> Tail:
-        def parse(data: bytes) -> Tail:
-            tail = parse_tail(data, segment.object_bytes)
-            if tail.footer.log_bytes != segment.log_bytes:
+    async def _get_trailer(self, segment: SegmentRef) -> Trailer:
+        def parse(data: bytes) -> Trailer:
+            trailer = parse_trailer(data, segment.object_bytes)
+            if trailer.footer.log_bytes != segment.log_bytes:
                 raise FormatError(
-                    f"a log of {tail.footer.log_bytes} bytes, {segment.log_bytes} in the partition manifest"
+                    f"a log of {trailer.footer.log_bytes} bytes, {segment.log_bytes} in the partition manifest"
                 )
-            return tail
+            return trailer
 
         data = await self._get(segment.key, segment.log_bytes, segment.object_bytes)
         return await self._validate_or_refetch(segment, segment.log_bytes, segment.object_bytes, data, parse)
 
     async def _get_chunk(self, segment: SegmentRef, start: int, end: int) -> bytes:
-        """Fetch a chunk concurrently with the tail that holds its checksums."""
-        tail_or_fetch = self._cached_summary(segment) or self._tail_or_fetch(segment, for_chunk=True)
+        """Fetch a chunk concurrently with the trailer that holds its checksums."""
+        trailer_or_fetch = self._cached_summary(segment) or self._trailer_or_fetch(segment, for_chunk=True)
         data = await self._get(segment.key, start, end)
-        tail = tail_or_fetch if isinstance(tail_or_fetch, Tail) else await asyncio.shield(tail_or_fetch)
+        trailer = (
+            trailer_or_fetch
+            if isinstance(trailer_or_fetch, Trailer)
+            else await asyncio.shield(trailer_or_fetch)
+        )
 
         def checked(data: bytes) -> bytes:
-            tail.check(start, data)
+            trailer.check(start, data)
             return data
 
         return await self._validate_or_refetch(segment, start, end, data, checked)

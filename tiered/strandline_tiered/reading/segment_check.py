@@ -1,6 +1,6 @@
 """Checks that a segment object in the bucket is the one that a manifest describes.
 
-A segment object begins with the *log*, which is the record batches. The *tail* follows with the indexes and a checksum
+A segment object begins with the *log*, which is the record batches. The *trailer* follows with the indexes and a checksum
 for each block of the log, and ends in a *footer* that summarizes the segment. Verification checks stored objects with
 this module, and a restore checks its copies.
 
@@ -17,7 +17,13 @@ from typing import Protocol
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import PartitionKeys, parse_partition_prefix
 from strandline_tiered.formats.manifest import Entry
-from strandline_tiered.formats.segment_object import FOOTER_BYTES, Footer, Tail, parse_footer, parse_tail
+from strandline_tiered.formats.segment_object import (
+    FOOTER_BYTES,
+    Footer,
+    Trailer,
+    parse_footer,
+    parse_trailer,
+)
 from strandline_tiered.stores.object_store import ObjectStore
 
 READ_BYTES = 4 << 20
@@ -31,7 +37,7 @@ class WrongIndex(FormatError):  # noqa: N818 - names what was found
 class LogCheck(Protocol):
     """Validates the log of one segment incrementally."""
 
-    def expect_indexes(self, tail: Tail) -> None:
+    def expect_indexes(self, trailer: Trailer) -> None:
         """Also compare the batches with the object's indexes. Call it before `feed`."""
         ...
 
@@ -103,21 +109,21 @@ async def check_deeply(
     key = key or entry.key(keys)
     data = await store.get(key, entry.log_bytes, entry.object_bytes + 1)
     _expect_size(entry, entry.log_bytes + len(data))
-    tail = parse_tail(data, entry.object_bytes)
-    _expect_footer(entry, keys, tail.footer)
+    trailer = parse_trailer(data, entry.object_bytes)
+    _expect_footer(entry, keys, trailer.footer)
     # An entry ends before its object if a repair has replaced the object's last records.
-    untruncated_entry = replace(entry, end_offset=tail.footer.info.end_offset)
+    untruncated_entry = replace(entry, end_offset=trailer.footer.info.end_offset)
     check = make_check(untruncated_entry) if make_check is not None else None
     if check is not None and with_indexes:
-        check.expect_indexes(tail)
+        check.expect_indexes(trailer)
     # Checksums cover whole blocks, so each read is a whole number of blocks.
-    step_bytes = max(1, READ_BYTES // tail.footer.block_bytes) * tail.footer.block_bytes
+    step_bytes = max(1, READ_BYTES // trailer.footer.block_bytes) * trailer.footer.block_bytes
     for start in range(0, entry.log_bytes, step_bytes):
         end = min(start + step_bytes, entry.log_bytes)
         piece = await store.get(key, start, end)
         if len(piece) != end - start:
             raise FormatError(f"it ends within its log, at {start + len(piece)}")
-        tail.check(start, piece)
+        trailer.check(start, piece)
         if check is not None:
             check.feed(memoryview(piece))
     if check is not None:
@@ -125,13 +131,13 @@ async def check_deeply(
     return entry.object_bytes
 
 
-def check_content(keys: PartitionKeys, entry: Entry, content: bytes) -> Tail:
-    """Verify an object in memory against its entry and its checksums, and return its tail. Raises FormatError."""
+def check_content(keys: PartitionKeys, entry: Entry, content: bytes) -> Trailer:
+    """Verify an object in memory against its entry and its checksums, and return its trailer. Raises FormatError."""
     _expect_size(entry, len(content))
-    tail = parse_tail(content, entry.object_bytes)
-    _expect_footer(entry, keys, tail.footer)
-    tail.check(0, memoryview(content)[: entry.log_bytes])
-    return tail
+    trailer = parse_trailer(content, entry.object_bytes)
+    _expect_footer(entry, keys, trailer.footer)
+    trailer.check(0, memoryview(content)[: entry.log_bytes])
+    return trailer
 
 
 def _expect_size(entry: Entry, size: int) -> None:

@@ -76,15 +76,15 @@ def parse_input(
 
     An entry that ends before its object is accepted only with `may_cut`, because most of its producer state is unknown.
     """
-    tail = check_content(keys, entry, content)
-    object_end = tail.footer.info.end_offset
+    trailer = check_content(keys, entry, content)
+    object_end = trailer.footer.info.end_offset
     is_cut = object_end != entry.end_offset
     if is_cut and not may_cut:
         return None
     log = memoryview(content)[: entry.log_bytes]
     _check_batches(BatchCheck(replace(entry, end_offset=object_end)), log)
     try:
-        aborted = tuple(decode_aborted(tail.aborted_transactions))
+        aborted = tuple(decode_aborted(trailer.aborted_transactions))
     except DecodeError as error:
         raise FormatError(str(error)) from error
     # `start_position` may precede the entry's first batch, so the batches are selected by their offsets.
@@ -106,7 +106,7 @@ def parse_input(
         first_header,
         last_header,
         aborted,
-        tail.companions,
+        trailer.companions,
         newest_ms=max(0, entry.max_timestamp, *times_ms),
         has_unknown_time=any(time_ms < 0 for time_ms in times_ms),
     )
@@ -116,7 +116,7 @@ def parse_input(
 def _without_later_state(cut: MergeInput) -> MergeInput:
     """Remove what describes the records after an entry's end.
 
-    As in `BucketReader.tail_state`, the producer snapshot gets only the open transactions that were aborted later.
+    As in `BucketReader.trailer_state`, the producer snapshot gets only the open transactions that were aborted later.
     """
     end = cut.entry.end_offset
     open_transactions = [
@@ -213,7 +213,7 @@ class MergedObject:
 
 
 def index_entries(log: bytes, interval_bytes: int) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
-    """Return the entries of a log's offset index and time index, in the forms of `Tail.index_entries`.
+    """Return the entries of a log's offset index and time index, in the forms of `Trailer.index_entries`.
 
     As in a sealed segment, the time index has the largest timestamp up to each indexed batch, and up to the log's end.
     """

@@ -8,7 +8,7 @@ from tests.harness.replica.tiered_support import NOW_MS, PER_BATCH, Waiter, appe
 
 from strandline_broker.log.producers import ProducerEntry
 from strandline_broker.replica.partition import Alignment, Partition, required_alignment
-from strandline_broker.replica.remote import TailState
+from strandline_broker.replica.remote import TrailerState
 from strandline_cluster.model import ReplicaRef
 from strandline_protocol.batch import Record, build_batch
 from strandline_protocol.errors import ErrorCode, KafkaError
@@ -148,7 +148,7 @@ def test_recovery_is_not_reported_while_the_elr_has_members() -> None:
 def test_a_leader_resets_its_log_within_its_epoch_and_keeps_the_epoch_history() -> None:
     partition = led(5)
     lead(partition, Alignment.LOG)
-    partition.start_over(40, TailState([(0, 0), (1, 30)], [ProducerEntry(9, 3, last_timestamp=NOW_MS)]))
+    partition.start_over(40, TrailerState([(0, 0), (1, 30)], [ProducerEntry(9, 3, last_timestamp=NOW_MS)]))
     log, leadership = partition.log, partition.leadership
     assert leadership is not None
     assert (log.start_offset, log.end_offset, partition.high_watermark) == (40, 40, 40)

@@ -11,12 +11,12 @@ from tests.virtual.virtual_run import run_with_virtual_threads
 from strandline_broker.log.producers import ProducerEntry
 from strandline_broker.log.producers import encode as encode_producers
 from strandline_broker.replica.bootstraps import Bootstraps
-from strandline_broker.replica.remote import RemoteUnavailable, TailState
+from strandline_broker.replica.remote import RemoteUnavailable, TrailerState
 from strandline_protocol.errors import ErrorCode
 from strandline_protocol.fetch_tags import AppendAge, TierStart, TierUpdate
 
 MOVED = ErrorCode.OFFSET_MOVED_TO_TIERED_STORAGE
-TAIL = TailState(((1, 0), (2, 40)), (ProducerEntry(7, 3, (), NOW_MS),))
+TRAILER = TrailerState(((1, 0), (2, 40)), (ProducerEntry(7, 3, (), NOW_MS),))
 KEY = "a/segment.seg"
 
 
@@ -25,9 +25,9 @@ class Bucket:
 
     def __init__(self) -> None:
         self.asked: asyncio.Queue[tuple[str, int]] = asyncio.Queue()
-        self.answers: asyncio.Queue[TailState | RemoteUnavailable] = asyncio.Queue()
+        self.answers: asyncio.Queue[TrailerState | RemoteUnavailable] = asyncio.Queue()
 
-    async def tail_state(self, segment_key: str, offset: int) -> TailState:
+    async def trailer_state(self, segment_key: str, offset: int) -> TrailerState:
         self.asked.put_nowait((segment_key, offset))
         answer = await self.answers.get()
         if isinstance(answer, RemoteUnavailable):
@@ -106,12 +106,12 @@ def test_a_follower_restarts_at_the_bucket_end_with_epochs_and_producers() -> No
         bench.leader.answer(with_news(bench.row(code=MOVED, log_start=10), TierUpdate(100, 70, KEY)))
         assert await bucket.asked.get() == (KEY, 100)
         await bench.leader.asked(1)
-        bucket.answers.put_nowait(TAIL)
+        bucket.answers.put_nowait(TRAILER)
         assert entry(await bench.leader.asked(2)) == (3, 100, 2)
         assert (bench.log.start_offset, bench.partition.log_start_offset) == (100, 10)
         assert bench.partition.high_watermark == 100
         assert bench.log.epochs.entries == [(1, 10), (2, 40)]
-        assert bench.log.producers.get(7) == TAIL.producers[0]
+        assert bench.log.producers.get(7) == TRAILER.producers[0]
 
     scenario(test)
 
@@ -128,12 +128,12 @@ def test_a_follower_uses_the_start_from_its_leader_without_the_bucket() -> None:
         if not again.topics:
             bench.leader.answer()
             await bench.leader.asked(3)
-        start = damaged._replace(producers=encode_producers(TAIL.producers))
+        start = damaged._replace(producers=encode_producers(TRAILER.producers))
         bench.leader.answer(with_news(bench.row(code=MOVED, log_start=10), news._replace(start=start)))
         while bench.log.end_offset != 90:
             await asyncio.sleep(0)
         assert bench.log.epochs.entries == [(1, 10), (2, 40)]
-        assert bench.log.producers.get(7) == TAIL.producers[0]
+        assert bench.log.producers.get(7) == TRAILER.producers[0]
         assert bucket.asked.qsize() == 0
 
     scenario(test)
@@ -152,7 +152,7 @@ def test_a_follower_retries_during_a_bucket_outage() -> None:
             bench.leader.answer()
             again = await bench.leader.asked(3)
         bench.leader.answer(moved)
-        bucket.answers.put_nowait(TAIL)
+        bucket.answers.put_nowait(TRAILER)
         while bench.log.end_offset != 100:
             await asyncio.sleep(0)
 
@@ -185,7 +185,7 @@ def test_a_follower_that_becomes_leader_meanwhile_keeps_its_log() -> None:
         bench.leader.answer(with_news(bench.row(code=MOVED), TierUpdate(100, 70, KEY)))
         await bucket.asked.get()
         bench.fetcher.unfollow((bench.partition.topic_id, 0))
-        bucket.answers.put_nowait(TAIL)
+        bucket.answers.put_nowait(TRAILER)
         for _ in range(20):
             await asyncio.sleep(0)
         assert bench.log.end_offset == 0

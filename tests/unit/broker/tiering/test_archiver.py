@@ -180,7 +180,7 @@ def test_new_replicas_can_start_during_a_bucket_outage() -> None:
         archiver, tier = world.archive(partition)
         await settled(archiver)
         known = tier.tiered_through
-        from_bucket = await world.reader.tail_state(tier.require_leading().segment_key, known)
+        from_bucket = await world.reader.trailer_state(tier.require_leading().segment_key, known)
         world.store.plan = Always("put", "get", "list", "head")
         start, waited_s = await beginning(tier)
         assert start.offset == known

@@ -21,22 +21,22 @@ from strandline_broker.replica.remote_reads import MAX_PER_FETCH
 from strandline_broker.tiering.bucket_log import BucketReader
 from strandline_protocol.batch import iter_batches
 from strandline_tiered.formats.keys import PartitionKeys
-from strandline_tiered.formats.segment_object import build, parse_tail
+from strandline_tiered.formats.segment_object import build, parse_trailer
 from strandline_tiered.stores.object_store import PartsSource, pieces
 
 MIB = 1 << 20
 
 
 def segment(log_bytes, batch_bytes):
-    """Return a manifest and its only object, whose tail is as large as that of a full segment."""
+    """Return a manifest and its only object, whose trailer is as large as that of a full segment."""
     partition, store = led(0, segment_bytes=1 << 30), MemoryStore()
     append(partition, 0, log_bytes // batch_bytes, value_bytes=batch_bytes // PER_BATCH)
     partition.log.roll(NOW_MS)
     manifest = asyncio.run(archived(partition, store))
     (entry,), (data,) = manifest.parts, store.objects.values()
-    tail = parse_tail(data, len(data))
-    companions = tail.companions._replace(producers=bytes(300_000))
-    data = b"".join(pieces(build(tail.footer.info, PartsSource([data[: entry.log_bytes]]), companions)))
+    trailer = parse_trailer(data, len(data))
+    companions = trailer.companions._replace(producers=bytes(300_000))
+    data = b"".join(pieces(build(trailer.footer.info, PartsSource([data[: entry.log_bytes]]), companions)))
     return replace(manifest, parts=(replace(entry, object_bytes=len(data)),)), data
 
 

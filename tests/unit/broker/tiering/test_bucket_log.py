@@ -137,7 +137,7 @@ async def test_a_sequential_reader_fetches_each_byte_once() -> None:
     await read_on(log, 0, 1 << 20)
     objects = sum(part.object_bytes for part in log.manifest.parts if isinstance(part, Entry))
     counters = reader.segments.counters
-    assert counters.bytes_fetched == objects, "tails and logs, and nothing twice"
+    assert counters.bytes_fetched == objects, "trailers and logs, and nothing twice"
     assert counters.read_ahead > 0, "into the next segments"
     await reader.close()
 
@@ -255,15 +255,15 @@ async def test_a_new_replica_learns_epochs_and_producers() -> None:
     manifest = await archived(partition, store)
     reader = BucketReader(store, MEMORY_BYTES)
     for part in manifest.parts:
-        tail = await reader.tail_state(part.key(KEYS), part.end_offset)
-        (producer,) = tail.producers
+        trailer = await reader.trailer_state(part.key(KEYS), part.end_offset)
+        (producer,) = trailer.producers
         assert (producer.producer_id, producer.last_offset) == (7, part.end_offset - 1)
         assert producer.last_sequence == part.end_offset - 1
-        assert list(tail.epochs) == [(1, 0)]
+        assert list(trailer.epochs) == [(1, 0)]
     with pytest.raises(RemoteCorrupt):
-        await reader.tail_state(manifest.parts[0].key(KEYS), manifest.end_offset)
+        await reader.trailer_state(manifest.parts[0].key(KEYS), manifest.end_offset)
     with pytest.raises(RemoteCorrupt):
-        await reader.tail_state(KEYS.prefix + "nothing", 1)
+        await reader.trailer_state(KEYS.prefix + "nothing", 1)
 
 
 async def test_corrupt_or_missing_objects_are_never_served() -> None:
@@ -290,7 +290,7 @@ async def test_corrupt_or_missing_objects_are_never_served() -> None:
 async def test_a_bucket_outage_is_not_reported_as_corruption() -> None:
     store = FaultyStore(MemoryStore())
     log = BucketReader(store, MEMORY_BYTES).log_of(KEYS, await archived(led(), store))
-    # Each read requests a chunk and the tail.
+    # Each read requests a chunk and the trailer.
     store.plan = ScriptedFaults([Fault(Kind.UNAVAILABLE)] * 4, operations=("get",))
     for _ in range(2):
         with pytest.raises(RemoteUnavailable):

@@ -25,7 +25,7 @@ from strandline_broker.tiering.uploader import Pace
 from strandline_tiered.formats.keys import ManifestName, PageName, SegmentName
 from strandline_tiered.formats.manifest_format import encode_manifest
 from strandline_tiered.formats.point_cut import Cut, OpenTransaction
-from strandline_tiered.formats.segment_object import build, parse_tail
+from strandline_tiered.formats.segment_object import build, parse_trailer
 from strandline_tiered.protocol.machine import Context, step
 from strandline_tiered.protocol.messages import Repair, RepairDue, Repaired, RewriteDue
 from strandline_tiered.protocol.point_pins import Pins
@@ -61,11 +61,11 @@ async def alter_abort(quiet, offset, **fields):
     """Change the only aborted transaction of an object."""
     key, bucket = quiet.manifest.find(offset).key(KEYS), quiet.world.bucket
     content = bucket.objects[key]
-    tail = parse_tail(content, len(content))
-    (abort,) = decode_aborted(tail.aborted_transactions)
-    companions = tail.companions._replace(aborted_transactions=encode_aborted([abort._replace(**fields)]))
+    trailer = parse_trailer(content, len(content))
+    (abort,) = decode_aborted(trailer.aborted_transactions)
+    companions = trailer.companions._replace(aborted_transactions=encode_aborted([abort._replace(**fields)]))
     await bucket.put(
-        key, build(tail.footer.info, PartsSource([content[: tail.footer.log_bytes]]), companions)
+        key, build(trailer.footer.info, PartsSource([content[: trailer.footer.log_bytes]]), companions)
     )
 
 
@@ -321,7 +321,7 @@ def test_an_old_backup_uses_only_its_own_part_of_a_merged_object(log_end):
             assert [offset for offset, _ in await read_committed_remote(remote, 0, 1 << 20)] == [*range(8), 9]
             assert await remote.offset_for_timestamp(NOW_MS + 5, 30) is None
         assert not await has_marker(world.store, FoundPartition(KEYS, 0, manifest), manifest.parts[0], 10)
-        state = await world.reader.tail_state(manifest.parts[0].key(KEYS), 10)
+        state = await world.reader.trailer_state(manifest.parts[0].key(KEYS), 10)
         assert [(producer.producer_id, producer.txn_first_offset) for producer in state.producers] == [(5, 8)]
         assert await world.merges.read(quiet.cold_log(manifest), KEYS, manifest.parts[0]) is None
         shorter = await load_offloaded(world.store, KEYS, old_log(quiet, 8, log_end), 0)

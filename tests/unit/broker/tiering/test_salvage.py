@@ -232,7 +232,7 @@ def test_a_copy_that_ends_within_an_aborted_transaction_knows_that_it_is_open():
         expected = await quiet.offsets()
         await go_back_to(quiet, older, 10)
         await assert_healed(quiet, expected)
-        state = await world.reader.tail_state(quiet.manifest.parts[0].key(KEYS), 10)
+        state = await world.reader.trailer_state(quiet.manifest.parts[0].key(KEYS), 10)
         assert [(producer.producer_id, producer.txn_first_offset) for producer in state.producers] == [(5, 8)]
 
     run_in_archiver_world(scenario)

@@ -19,7 +19,7 @@ from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.tiering.uploader import FileSource, GuardedFile, SegmentUploader
 from strandline_protocol.batch import read_header
 from strandline_protocol.errors import KafkaError
-from strandline_tiered.formats.segment_object import ChecksummedLog, build, parse_tail
+from strandline_tiered.formats.segment_object import ChecksummedLog, build, parse_trailer
 from strandline_tiered.protocol.messages import Upload
 from strandline_tiered.reading.segment_check import WrongIndex, check_deeply
 from strandline_tiered.stores.object_store import PIECE_BYTES, PartsSource, pieces
@@ -162,9 +162,11 @@ async def test_a_wrong_index_of_an_earlier_version_hides_no_record(index, positi
     remote = await in_bucket(led(segment_bytes=3000), store)
     entry = remote.manifest.parts[0]
     data = store.objects[entry.key(KEYS)]
-    tail = parse_tail(data, len(data))
-    wrong = tail.companions._replace(**{index: flipped(getattr(tail.companions, index), position, mask)})
-    built = build(tail.footer.info, PartsSource([data[: entry.log_bytes]]), wrong)
+    trailer = parse_trailer(data, len(data))
+    wrong = trailer.companions._replace(
+        **{index: flipped(getattr(trailer.companions, index), position, mask)}
+    )
+    built = build(trailer.footer.info, PartsSource([data[: entry.log_bytes]]), wrong)
     await store.put(entry.key(KEYS), built)
     for offset in range(entry.end_offset):
         first = read_header(await remote.read(offset, 1))
@@ -190,7 +192,7 @@ def test_a_backlog_replays_each_batch_once(monkeypatch):
         up, uploads = uploader(store), [Upload(segment.base_offset, segment) for segment in sealed(partition)]
         for entry in await asyncio.gather(*(up.upload(partition, KEYS, upload) for upload in uploads)):
             data = store.objects[entry.key(KEYS)]
-            (producer,) = decode(parse_tail(data, len(data)).companions.producers)
+            (producer,) = decode(parse_trailer(data, len(data)).companions.producers)
             assert producer.last_offset == entry.end_offset - 1
         assert 30 < len(replayed) < 1.5 * len(set(replayed))
 
