@@ -27,7 +27,6 @@ NAMESPACE = "strandline-e2e"
 # These tests would replace the installation that the other tests share, so they run first.
 _WITH_OWN_INSTALLATION = (
     "test_broker_failures.py",
-    "test_defaults_upgrade.py",
     "test_gitops.py",
     "test_maintenance.py",
     "test_openshift.py",

@@ -29,8 +29,6 @@ BLOCKS = (
     "uninstall",
     "upgrade-operator",
     "upgrade-brokers",
-    "state-openings",
-    "state-defaults",
     "back-up-volumes",
     "back-up-manifests",
     "bind-volumes",
@@ -51,7 +49,6 @@ BLOCKS = (
 SAMPLES = {
     "access: Tenant": "install",
     "matchConditions:": "platforms",
-    "# former-defaults.yaml": "upgrade",
     "# admin.yaml": "upgrade",
 }
 _TIMEOUT_S = 900.0

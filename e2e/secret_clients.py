@@ -73,23 +73,3 @@ class SecretClients:
     def run(self, *arguments: str) -> Any:
         """Run a command of the program, and return its result."""
         return json.loads(in_client(self.kube, self.namespace, *_PROGRAM, *arguments))
-
-    def run_until_stopped(self, name: str, *arguments: str) -> None:
-        """Start a command that runs until `result` is called."""
-        self._shell(f"{' '.join((*_PROGRAM, *arguments))} > /data/{name}.json 2>&1 &")
-
-    def wait_for_file(self, path: str) -> None:
-        """Wait until a file exists in the pod."""
-        wait_for(lambda: self._shell(f"ls {path} || true"), READY_S, path, interval_s=1.0)
-
-    def result(self, name: str) -> Any:
-        """Stop all commands from `run_until_stopped`, and return the result of one."""
-        self._shell("touch /data/stop")
-        text = wait_for(
-            lambda: self._shell(f"cat /data/{name}.json"), READY_S, f"the end of {name}", interval_s=1.0
-        )
-        assert text.startswith("{"), text
-        return json.loads(text)
-
-    def _shell(self, script: str) -> str:
-        return in_client(self.kube, self.namespace, "sh", "-c", script)

@@ -1,8 +1,8 @@
 """A Cluster that has only `tiering` comes back after its namespace is deleted, and never replaces a source that is alive.
 
 The tests follow one cluster and run in order: its first start, its manifests in a second Kubernetes cluster, its loss
-under load, and its suspension. An idle cluster of the previous release shows only every five minutes that it is alive, so
-it runs meanwhile, and is judged last.
+under load, and its suspension. An idle cluster of the previous release without tails shows only every five minutes that
+it is alive, so it runs meanwhile, and is judged last.
 """
 
 import contextlib
@@ -33,6 +33,7 @@ HOME, OLD_HOME, CLIENTS = "strandline-smallest", "strandline-previous", "strandl
 CLUSTER, TOPIC, PARTITIONS = "demo", "transfers", 3
 MAX_LOSS_S = 15.0
 TAIL_INTERVAL_S = 10
+WITHOUT_POINTS = {"tiering_restore_point_interval_ms": 0}
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,13 +117,12 @@ def site(operator: Kube, bucket: bucketed.Bucket) -> Iterator[Site]:
 @pytest.fixture(scope="module")
 def old_site(operator: Kube, bucket: bucketed.Bucket, previous_release: Release) -> Iterator[Site]:
     with _site(operator, OLD_HOME, bucket) as old:
-        old.apply(image=previous_release.image, replicas=1)
+        old.apply(image=previous_release.image, replicas=1, brokerConfig=WITHOUT_POINTS)
         yield old
 
 
 @pytest.fixture(scope="module")
 def idle(old_site: Site) -> Iterator[Watched]:
-    old_site.demo.patch({"bootstrap": {"fromBucket": "IfPresent"}})
     old_site.wait_until_ready()
     with _watched(old_site) as watched:
         yield watched
@@ -211,9 +211,7 @@ def test_a_first_start_searches_the_bucket_and_starts_empty(site: Site) -> None:
     assert _restore_of(site.demo)["phase"] == "Skipped"
 
 
-def test_the_previous_image_needs_the_field(old_site: Site, request: pytest.FixtureRequest) -> None:
-    assert "needs spec.bootstrap.fromBucket" in _wait_for_stall(old_site.demo)
-    idle = request.getfixturevalue("idle")
+def test_a_source_without_tails_needs_the_long_wait(idle: Watched) -> None:
     assert _restore_of(idle.site.demo)["phase"] == "Skipped"
     wait_for(lambda: "nothing for 900 s" in _restore_of(idle.second).get("message", ""), 60, "the long wait")
 

@@ -1,13 +1,9 @@
 """Clients whose settings are the files of a User's Secret in FOLDER, and a client without credentials. Each prints JSON.
 
-    write FOLDER TOPIC VALUE    writes one record, and prints "ok" or the name of the error
-    read FOLDER TOPIC GROUP     prints the first value that the group reads, or the name of the error
-    create FOLDER TOPIC         creates a topic, and prints "ok" or the name of the error
-    load FOLDER TOPIC           writes and reads until /data/stop exists, and prints a summary
-    anonymous HOST              requests metadata without credentials once, and prints the outcome on each port
-    anonymous HOST --repeat     does so until /data/stop exists, and prints all outcomes
-
-A folder that has only `bootstrap.servers` stands for an open listener.
+write FOLDER TOPIC VALUE    writes one record, and prints "ok" or the name of the error
+read FOLDER TOPIC GROUP     prints the first value that the group reads, or the name of the error
+create FOLDER TOPIC         creates a topic, and prints "ok" or the name of the error
+anonymous HOST              requests metadata without credentials once, and prints the outcome on each port
 """
 
 import json
@@ -15,17 +11,15 @@ import socket
 import ssl
 import struct
 import sys
-import time
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 
-STOP = Path("/data/stop")
 TIMEOUT_S = 120.0
 # Metadata v0 for all topics: the size, the API key, the version, the correlation id, no client id and no topics.
 _CORRELATION_ID = 0x5354
@@ -71,54 +65,6 @@ def create(folder: str, topic: str) -> str:
     return "ok"
 
 
-def _describe(error: KafkaError) -> str:
-    """Return an error's name. librdkafka has one name for a rejected password and a connection that ends during SASL."""
-    if error.name() != "_AUTHENTICATION":
-        return error.name()
-    return "_TRANSPORT during SASL" if "Broker transport failure" in error.str() else error.str()
-
-
-def load(folder: str, topic: str) -> dict[str, Any]:
-    """Write ten numbers a second, and read them back in a group with the topic's name."""
-    acknowledged: set[int] = set()
-    received: set[int] = set()
-    errors: Counter[str] = Counter()
-
-    def on_delivery(error: KafkaError | None, message: Message) -> None:
-        if error is None:
-            acknowledged.add(int(message.value() or b""))
-        else:
-            errors[f"delivery: {error.name()}"] += 1
-
-    def poll() -> None:
-        producer.poll(0)
-        for message in consumer.consume(100, 0.1):
-            error = message.error()
-            if error is None:
-                received.add(int(message.value() or b""))
-            else:
-                errors.update([_describe(error)])
-
-    settings = settings_of(folder) | {"error_cb": lambda error: errors.update([_describe(error)])}
-    settings |= {"reconnect.backoff.max.ms": 1000}
-    producer = Producer(settings | {"enable.idempotence": True})
-    consumer = Consumer(settings | {"group.id": topic, "auto.offset.reset": "earliest"})
-    consumer.subscribe([topic])
-    sent = 0
-    while not STOP.exists():
-        producer.produce(topic, str(sent).encode(), on_delivery=on_delivery)
-        sent += 1
-        poll()
-        if received:
-            Path(folder, "working").touch()
-    producer.flush(TIMEOUT_S)
-    deadline = time.monotonic() + TIMEOUT_S
-    while not acknowledged <= received and time.monotonic() < deadline:
-        poll()
-    consumer.close()
-    return {"sent": sent, "acknowledged": len(acknowledged), "received": len(received), "errors": errors}
-
-
 def _request_metadata(host: str, port: int, *, with_tls: bool) -> str:
     """Return "admitted", "rejected", or "unreachable" if no connection comes about."""
     try:
@@ -141,18 +87,15 @@ def _request_metadata(host: str, port: int, *, with_tls: bool) -> str:
     return "admitted" if response[4:] == struct.pack(">i", _CORRELATION_ID) else "rejected"
 
 
-def anonymous(host: str, *options: str) -> Counter[str]:
-    """Count the outcomes on the default ports of this version and of 0.7.0."""
+def anonymous(host: str) -> Counter[str]:
+    """Count the outcomes on Kafka's usual port and on the default listener's."""
     outcomes: Counter[str] = Counter()
-    while True:
-        for port, with_tls in ((9092, False), (9093, False), (9093, True)):
-            protocol = "TLS" if with_tls else "plaintext"
-            outcomes[f"{port} {protocol} {_request_metadata(host, port, with_tls=with_tls)}"] += 1
-        if "--repeat" not in options or STOP.exists():
-            return outcomes
-        time.sleep(0.5)
+    for port, with_tls in ((9092, False), (9093, False), (9093, True)):
+        protocol = "TLS" if with_tls else "plaintext"
+        outcomes[f"{port} {protocol} {_request_metadata(host, port, with_tls=with_tls)}"] += 1
+    return outcomes
 
 
 if __name__ == "__main__":
-    commands: list[Callable[..., object]] = [write, read, create, load, anonymous]
+    commands: list[Callable[..., object]] = [write, read, create, anonymous]
     print(json.dumps({command.__name__: command for command in commands}[sys.argv[1]](*sys.argv[2:])))

@@ -302,11 +302,12 @@ class Reason(StrEnum):
     """
     ACCESS_NOT_STATED = (
         "AccessNotStated",
-        "Set the authentication or the authorization that the message names.",
+        "Set the fields of the Cluster that the message names.",
         Effect.BLOCKED,
     )
     """A listener has no `authentication`, or only some listeners are open and `authorization` is unset. The spec is not
-    applied until you [set the field](docs/guides/authentication.md#open-a-listener).
+    applied until you [set the field](docs/guides/authentication.md#open-a-listener). A Cluster that an earlier
+    release has [left open](docs/guides/upgrade.md#clusters-that-are-open) reports this too, as do its workers.
     """
     UNAUTHENTICATED_LISTENER = (
         "UnauthenticatedListener",
@@ -436,14 +437,6 @@ class Reason(StrEnum):
     )
     """The brokers have another image than the operator, as during an [upgrade](docs/guides/upgrade.md). The comparison
     ignores the registry. Two images with the same tag also count as equal if only one of them has a digest.
-    """
-    IMAGE_HELD = (
-        "ImageHeld",
-        "Add the lines in the message to the Cluster, or close it as the upgrade guide describes.",
-        Effect.NOTE,
-    )
-    """The Cluster is [open without saying so](docs/guides/upgrade.md#clusters-that-are-open), so its brokers keep their
-    image. `Stalled` is True while another image waits.
     """
     BROKERS_TOO_OLD = (
         "BrokersTooOld",

@@ -12,8 +12,9 @@ through all its steps:
   now.
 - `observed` holds the existing objects by kind and name. Each write updates it, so later steps see the result.
 
-Every pass first reads the objects, makes sure that the bootstrap Services have endpoints, adjusts the disruption budget,
-and renews certificates. It then continues in one of three ways:
+Every pass first reads the objects, and ends there if the Cluster is open without saying so (see `kubernetes.openings`).
+Otherwise it makes sure that the bootstrap Services have endpoints, adjusts the disruption budget, and renews certificates.
+It then continues in one of three ways:
 
     method          when                                   what it does
     _paused_pass    the Cluster has the pause annotation   only what brokers need in order to run
@@ -65,7 +66,7 @@ from strandline_cluster.reports.wording import name_brokers, plural
 from strandline_cluster.stores.kubernetes_api import ApiRejection, Denied
 from strandline_cluster.stores.store import Unavailable
 from strandline_cluster.views.cache import Change
-from strandline_operator.clusters.access_problems import held_image, read_restricted_users, unstated_access
+from strandline_operator.clusters.access_problems import unstated_access
 from strandline_operator.clusters.image_problems import image_problems
 from strandline_operator.clusters.issuer import Issuance, issue_certificates
 from strandline_operator.clusters.listener_cas import expiring_cas
@@ -88,7 +89,6 @@ from strandline_operator.clusters.resource_problems import (
 from strandline_operator.clusters.restore import (
     authorization_problems,
     eviction_problems,
-    old_image_problems,
     removal_of_restore,
     restore_pod_problems,
     volume_problems,
@@ -110,7 +110,7 @@ from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.controller.runtime.manager import machine_time_ms
 from strandline_operator.controller.status.conditions import Problem, is_namespace_terminating, rejection
 from strandline_operator.controller.world import ANNOTATION_PAUSED, is_paused
-from strandline_operator.kubernetes.access import AUTHORIZER_SETTING
+from strandline_operator.kubernetes.access import AUTHORIZER_SETTING, authorizer_settings
 from strandline_operator.kubernetes.addresses import (
     ANNOTATION_PLACEMENT,
     cluster_bootstrap,
@@ -135,6 +135,8 @@ from strandline_operator.kubernetes.objects import (
     new_token,
     token_secret,
 )
+from strandline_operator.kubernetes.observed import observe
+from strandline_operator.kubernetes.openings import opening_problem
 from strandline_operator.kubernetes.plan import (
     ANNOTATION_APPLIED,
     Apply,
@@ -398,6 +400,8 @@ class ResourceLoop:
         if cluster.meta.deletion_timestamp is not None and not self._serves_deleted:
             return RESYNC_S
         observed = await self._observe(cluster.uid)
+        if self._stall_for_openings(cluster, observed):
+            return RESYNC_S
         await self._keep_bootstrap_endpoints(observed, cluster.uid)
         state = await self._read_state()
         if state is None:
@@ -420,6 +424,14 @@ class ResourceLoop:
         if budget is not None:
             await self._stop_facts.store(budget)
         return min(delay_s, self._budget_check_delay_s(facts))
+
+    def _stall_for_openings(self, cluster: Cluster, observed: Mapping[Key, Object]) -> bool:
+        """Report a Cluster that is open without saying so, and return whether it is. Its status keeps its addresses."""
+        existing = observe(cluster.name, self._namespace, observed, self.pods.pods.values())
+        problem = opening_problem(cluster, existing, self._controller.view.leases.values(), self._settings)
+        if problem is not None:
+            self._controller.reports.set_platform_error(problem)
+        return problem is not None
 
     async def _continue_pass(
         self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState
@@ -480,7 +492,6 @@ class ResourceLoop:
         routing_problems = list(route_problems(blueprint, observed, obstacles.routes))
         problems = [
             *removals(blueprint, state, pods, now_ms=now_ms),
-            *await self._held_image_problems(blueprint),
             *unstated_access(blueprint, serving=serving),
             *image_problems(blueprint, pods, self._controller.view.leases.values()),
             *outside_problems(blueprint, obstacles.conflicts),
@@ -512,15 +523,6 @@ class ResourceLoop:
         awaits_pods = len(pods) < blueprint.replicas or any(map(never_ran, pods))
         awaits_objects = obstacles.missing_secrets or obstacles.exposure.waiting_ports or routing_problems
         return _SLOW_POLL_S if awaits_objects or awaits_pods else RESYNC_S
-
-    async def _held_image_problems(self, blueprint: Blueprint) -> list[Problem]:
-        """Return the problem of a Cluster that keeps its image because it is open without saying so."""
-        if not blueprint.openings:
-            return []
-        restricted_users: list[str] = []
-        if blueprint.openings.authorization:
-            restricted_users = await read_restricted_users(self._controller.store, blueprint)
-        return [held_image(blueprint, restricted_users)]
 
     def _delay_growth(
         self, blueprint: Blueprint, observed: dict[Key, Object]
@@ -710,7 +712,6 @@ class ResourceLoop:
             problems += await restore_pod_problems(
                 self._client, blueprint, self._newest_warning, self._now_ms()
             )
-            problems += await old_image_problems(self._client, blueprint, state, self._now_ms())
             problems += evictions
         self._report_status(blueprint, observed, (*problems, *self._rejected))
         return _SLOW_POLL_S
@@ -1106,7 +1107,7 @@ def _has_default_authorization(blueprint: Blueprint, observed: Mapping[Key, Obje
     """Return whether the brokers' settings enable ACLs: the stored ones, or those that a new Cluster will get."""
     stateful_set = observed.get(("StatefulSet", blueprint.set_name))
     if stateful_set is None:
-        return bool(blueprint.authorizer_settings)
+        return bool(authorizer_settings(blueprint.cluster))
     stored = observed.get(("ConfigMap", mounted_config(stateful_set["spec"]["template"])), {})
     return AUTHORIZER_SETTING in stored_settings(stored)
 

@@ -8,7 +8,7 @@ recreates the cluster's state in Kubernetes. That pod has a StatefulSet of its o
 
 1. Before the restore pod starts, `volume_problems` and `authorization_problems` look for reasons to wait for the user.
 2. While the pod should be running, `restore_pod_problems` reports why it is not, and `eviction_problems` why it
-   has started again. `old_image_problems` reports a pod that runs but will never begin.
+   has started again.
 3. After the restore, `removal_of_restore` removes the pod.
 """
 
@@ -16,25 +16,21 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from strandline_cluster.bucket.restore_status import (
     ANNOTATION_NEEDS_AUTHORIZATION,
-    BootstrapSpec,
-    RestorePhase,
 )
 from strandline_cluster.model import LABEL_CLUSTER, ClusterState, Object
 from strandline_cluster.reports.reasons import Reason
 from strandline_cluster.reports.wording import plural
-from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_operator.controller.status.conditions import NEVER, Problem
+from strandline_operator.kubernetes.access import authorizer_settings
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.plan import Key, Remove, is_owned
 from strandline_operator.kubernetes.pod_progress import long_wait_for_scheduler, stall_time_of
-from strandline_operator.kubernetes.pods import broker_status, never_ran, waiting_reason
+from strandline_operator.kubernetes.pods import never_ran, waiting_reason
 from strandline_operator.kubernetes.restore_pod import STORAGE_REQUEST_WITH_TAILS, restore_set_name
 
 # The length to which Kubernetes' explanation for a pod is cut in the status.
 _MAX_REASON_LENGTH = 500
-# A restore pod that has run for this long has searched a reachable bucket, and written a status.
-_FIRST_STATUS_MS = 20_000
 
 
 def authorization_problems(
@@ -45,7 +41,9 @@ def authorization_problems(
     The brokers would give every client access to the restored records, so they do not start until the user has decided.
     The command `tier restore` marks the ClusterState for this check.
     """
-    has_authorization = blueprint.cluster.authorization is not None or bool(blueprint.authorizer_settings)
+    has_authorization = blueprint.cluster.authorization is not None or bool(
+        authorizer_settings(blueprint.cluster)
+    )
     if state is None or not state.needs_authorization or has_authorization:
         return []
     if ("StatefulSet", blueprint.set_name) in observed:
@@ -110,27 +108,6 @@ async def restore_pod_problems(
     message = f"the restore pod {name} is not running: {reason[:_MAX_REASON_LENGTH]}"
     stalls_at_ms = stall_time_of(pod) if pod is not None else None
     return [Problem(Reason.PODS_NOT_RUNNING, message, stalls_at_ms=stalls_at_ms)]
-
-
-async def old_image_problems(
-    client: KubernetesClient, blueprint: Blueprint, state: ClusterState, now_ms: int
-) -> list[Problem]:
-    """Return a problem if the restore pod seems to run 0.7.0, which waits forever unless the spec sets `fromBucket`.
-
-    An image's tag need not show its version, so the evidence is a running pod that has written no status.
-    """
-    is_pending = state.restore is not None and state.restore.phase is RestorePhase.PENDING
-    if not is_pending or blueprint.same_version or not BootstrapSpec.of(blueprint.cluster.spec).is_implied:
-        return []
-    pod = await client.get("Pod", blueprint.namespace, f"{restore_set_name(blueprint.name)}-0")
-    running = (broker_status(pod or {}).get("state") or {}).get("running") or {}
-    if "startedAt" not in running or now_ms < parse_time_ms(running["startedAt"]) + _FIRST_STATUS_MS:
-        return []
-    message = (
-        f"the restore pod has not searched the bucket for an earlier cluster. If {blueprint.image} is version 0.7.0, it "
-        "needs spec.bootstrap.fromBucket: set it to IfPresent to restore such a cluster, or to Never to start empty"
-    )
-    return [Problem(Reason.RESTORE_STALLED, message)]
 
 
 async def eviction_problems(

@@ -12,7 +12,7 @@ from strandline_operator.kubernetes.names import HOST_KEY
 
 def platform_risks(blueprint: Blueprint) -> Iterator[Risk]:
     """Yield the risks that `controller.status.risks` cannot find."""
-    open_names = open_listener_names(blueprint.stated_cluster)
+    open_names = open_listener_names(blueprint.cluster)
     if open_names:
         yield Risk(RiskReason.OPEN_LISTENER, f"listener {', '.join(open_names)} requires no credentials")
     rack = blueprint.cluster.spec.get("rack")
@@ -35,9 +35,7 @@ def _weaker_settings(blueprint: Blueprint) -> Iterator[str]:
         yield f"listener {', '.join(unencrypted_names)} has no TLS, so the network can read its records"
     if spec.get("interBrokerEncryption") == "None":
         yield "interBrokerEncryption is None, so the network can read replicated records"
-    if blueprint.openings.authorization:
-        yield "ACLs are not enforced, so every client that authenticates may do everything"
-    if blueprint.openings.http_port or not blueprint.settings.network_policy:
+    if not blueprint.settings.network_policy:
         yield "no NetworkPolicy restricts the HTTP port, which shows the names of topics and groups"
     chosen = blueprint.chosen_settings.settings
     if spec.get("tiering") and 0 in (

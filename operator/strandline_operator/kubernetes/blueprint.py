@@ -7,7 +7,7 @@ the StatefulSet, the Services and the other objects (see `objects`). A blueprint
 - The `OperatorSettings`, which apply to all Clusters.
 - The objects and pods that exist (`Observed`), because the spec alone does not tell which change is safe now.
 
-The existing objects matter in four ways.
+The existing objects matter in three ways.
 
 **Upgrading the operator must not restart brokers.** The pod template may therefore be kept as it is (see `origin`).
 
@@ -16,15 +16,12 @@ allows, so only drained brokers are removed. Suspending a Cluster shrinks it to 
 
 **A broker that has not restarted yet runs with the previous spec.** It keeps the permissions that it needs for that
 spec.
-
-**An upgrade must not lock out clients.** A Cluster that 0.7.0 has left open stays open (see `openings`).
 """
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from strandline_cluster.formats import FORMAT_11
 from strandline_cluster.lifecycle.recovery import recovery_of
 from strandline_cluster.lifecycle.suspension import must_wake_for_deletion
 from strandline_cluster.model import (
@@ -37,7 +34,6 @@ from strandline_cluster.model import (
     Object,
 )
 from strandline_operator.controller.brokers.scaling import broker_count, member_count
-from strandline_operator.kubernetes.access import authorizer_settings
 from strandline_operator.kubernetes.chosen_settings import ChosenSettings, chosen_settings
 from strandline_operator.kubernetes.client_listeners import (
     SCRAM,
@@ -48,7 +44,6 @@ from strandline_operator.kubernetes.client_listeners import (
 from strandline_operator.kubernetes.images import is_same_version
 from strandline_operator.kubernetes.names import COMPONENT, FIELD_MANAGER, KEEP_ANNOTATIONS, broker_set_name
 from strandline_operator.kubernetes.observed import Observed, broker_image, observe
-from strandline_operator.kubernetes.openings import Openings, openings_of, with_open_listeners
 from strandline_operator.kubernetes.origin import (
     Keep,
     Origin,
@@ -95,8 +90,6 @@ class Blueprint:
     """The bound ServiceAccounts that brokers still run as. They stay bound until the brokers have restarted."""
     credentials_in_use: bool = False
     """Whether some broker still checks passwords. It keeps its access to the credentials until it has restarted."""
-    openings: Openings = field(default_factory=Openings)
-    """The ways in which a Cluster of 0.7.0 stays open although its spec does not say so. They hold its image."""
 
     @property
     def broker_ids(self) -> range:
@@ -110,12 +103,7 @@ class Blueprint:
 
     @property
     def image(self) -> str:
-        """The brokers' image."""
-        return self.running_image if self.openings else self.wanted_image
-
-    @property
-    def wanted_image(self) -> str:
-        """The image unless it is held: `spec.image`, or else their running image, or else the operator's image.
+        """The brokers' image: `spec.image`, or else their running image, or else the operator's image.
 
         The running image comes before the operator's, so that upgrading the operator does not upgrade the brokers. It
         is skipped if the Cluster has chosen to follow the operator.
@@ -137,20 +125,7 @@ class Blueprint:
     @property
     def listeners(self) -> tuple[ClientListener, ...]:
         """Listeners for clients."""
-        return client_listeners(self.stated_cluster)
-
-    @property
-    def stated_cluster(self) -> Cluster:
-        """The Cluster with the open listeners of `openings` in its spec."""
-        return with_open_listeners(self.cluster, self.openings.listeners)
-
-    @property
-    def authorizer_settings(self) -> dict[str, str]:
-        """The broker settings that enable ACLs while `spec.authorization` is unset. Empty if that means no ACLs."""
-        # 0.7.0 wrote no such settings. Adding them beside `spec.authorization` would restart held brokers for nothing.
-        if self.openings.authorization or (self.openings and self.cluster.authorization is not None):
-            return {}
-        return authorizer_settings(self.stated_cluster)
+        return client_listeners(self.cluster)
 
     @property
     def has_users(self) -> bool:
@@ -274,9 +249,7 @@ def blueprint_of(
     current = current_origin(cluster, settings)
     recorded = recorded_origin(observed, cluster, current)
     running_image = _running_image(observed, recorded, size.replicas, state)
-    openings = _openings(cluster, settings, observed, leases, recorded, current)
-    follows_operator = _follows_operator(cluster) and not openings
-    decision = decide_template(observed, recorded, current, follows_operator=follows_operator)
+    decision = decide_template(observed, recorded, current, follows_operator=_follows_operator(cluster))
     return Blueprint(
         cluster,
         namespace,
@@ -292,26 +265,7 @@ def blueprint_of(
         writes_back=recovery_of(state).is_frozen,
         accounts_in_use=observed.accounts_in_use,
         credentials_in_use=observed.credentials_in_use,
-        openings=openings,
     )
-
-
-def _openings(
-    cluster: Cluster,
-    settings: OperatorSettings,
-    observed: Observed,
-    leases: Mapping[int, BrokerLease],
-    recorded: Origin | None,
-    current: Origin,
-) -> Openings:
-    """Return the openings that stay. If a user of this version removes `authentication: none`, the Cluster must close."""
-    openings = openings_of(cluster, observed, has_policies=settings.network_policy)
-    if any(lease.format_version < FORMAT_11 for lease in leases.values()):
-        return openings
-    # Only the rules of 0.7.0 build an open template from this very spec. That evidence outlasts the Leases.
-    if recorded is not None and recorded.same_cluster(current):
-        return replace(openings, http_port=False)
-    return Openings()
 
 
 def _follows_operator(cluster: Cluster) -> bool:

@@ -29,6 +29,7 @@ from typing import Any, Final
 from strandline_cluster.access.user_credentials import credentials_secret_name, new_credentials_secret
 from strandline_cluster.bucket.bucket_spec import AZURE, SECRET_KEYS, provider_of, url_of
 from strandline_cluster.model import GROUP, Object, cluster_state_name
+from strandline_operator.kubernetes.access import authorizer_settings
 from strandline_operator.kubernetes.addresses import (
     ANNOTATION_PLACEMENT,
     DEFAULT_RACK_KEY,
@@ -166,7 +167,7 @@ def broker_settings(blueprint: Blueprint) -> dict[str, Any]:
     if encrypted:
         settings["ssl_certificate_file"] = _file_per_listener(encrypted, TLS_DIRECTORY, CERTIFICATE_KEY)
         settings["ssl_key_file"] = _file_per_listener(encrypted, TLS_DIRECTORY, PRIVATE_KEY_KEY)
-    settings |= _authentication_settings(blueprint) | blueprint.authorizer_settings
+    settings |= _authentication_settings(blueprint) | authorizer_settings(blueprint.cluster)
     return settings | blueprint.chosen_settings.settings
 
 
@@ -285,25 +286,19 @@ def network_policy(blueprint: Blueprint) -> Object:
     `spec.networkPolicy` controls the listeners and the HTTP port. The operator and brokers can always reach the HTTP
     port, and the Cluster's Mirrors and Tables can always reach the listeners.
     """
-    # Each of the two lists of peers is None if nothing restricts these ports, which then admit every source.
+    # This is None if nothing restricts the listeners, which then admit every source.
     clients = (blueprint.cluster.spec.get("networkPolicy") or {}).get("clients")
-    monitoring = _monitoring_peers(blueprint)
     brokers = {"podSelector": {"matchLabels": blueprint.selector()}}
     if clients is not None:
         mirrors = {"podSelector": {"matchLabels": {LABEL_MIRRORS_INTO: blueprint.name}}}
         tables = {"podSelector": {"matchLabels": {LABEL_READS_FROM: blueprint.name}}}
         clients = [*clients, mirrors, tables]
-    if monitoring is not None:
-        operator = {
-            **_namespace_peer(blueprint.settings.own_namespace),
-            "podSelector": {
-                "matchLabels": {
-                    "app.kubernetes.io/name": "strandline",
-                    "app.kubernetes.io/component": "operator",
-                }
-            },
-        }
-        monitoring = [*monitoring, operator, brokers]
+    operator_labels = {"app.kubernetes.io/name": "strandline", "app.kubernetes.io/component": "operator"}
+    operator = {
+        **_namespace_peer(blueprint.settings.own_namespace),
+        "podSelector": {"matchLabels": operator_labels},
+    }
+    monitoring = [*_monitoring_peers(blueprint), operator, brokers]
     rules = [
         _ingress([listener.port for listener in blueprint.listeners], clients),
         _ingress([blueprint.http_port, *_sidecar_ports(blueprint)], monitoring),
@@ -317,13 +312,13 @@ def network_policy(blueprint: Blueprint) -> Object:
     return blueprint.object("networking.k8s.io/v1", "NetworkPolicy", blueprint.set_name, spec=spec)
 
 
-def _monitoring_peers(blueprint: Blueprint) -> list[Any] | None:
-    """Return who may reach the HTTP port besides the operator and the brokers. None admits every source.
+def _monitoring_peers(blueprint: Blueprint) -> list[Any]:
+    """Return who may reach the HTTP port besides the operator and the brokers.
 
     That port needs no credentials, and shows the names of all topics and groups.
     """
     stated: list[Any] | None = (blueprint.cluster.spec.get("networkPolicy") or {}).get("monitoring")
-    if stated is not None or blueprint.openings.http_port:
+    if stated is not None:
         return stated
     if blueprint.cluster.spec.get("tenants"):
         return []

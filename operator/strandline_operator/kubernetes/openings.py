@@ -1,92 +1,116 @@
 """Finds the ways in which a Cluster of 0.7.0 is open although its spec does not say so. Pure.
 
-That version left a Cluster open unless its spec closed it, and this one does the opposite (see `access`). Applying the
-new defaults to a running Cluster would lock out its clients. Each such difference is called an *opening*. A Cluster with
-an opening keeps its image and stays open in that way, until its spec states the opening or closes it.
+That version left a Cluster open unless its spec closed it, and later ones do the opposite (see `access`). Each such
+difference is called an *opening*. Applying the spec of a Cluster with an opening would lock out its clients, so the
+operator changes none of its objects and workers until the spec states every opening.
 
 Nothing records that a Cluster has openings. They are read from the brokers' configuration and the NetworkPolicy, so a
-Cluster that is restored from its manifest comes back closed. This module goes with the support for 0.7.0.
+Cluster that is restored from its manifest comes back closed.
 """
 
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
-from typing import Any, Final
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final, NamedTuple
 
-from strandline_cluster.model import Cluster, Object
+from strandline_cluster.formats import FORMAT_11
+from strandline_cluster.model import BrokerLease, Cluster, Object
 from strandline_cluster.model.cluster import NO_AUTHENTICATION
-from strandline_operator.kubernetes.access import AUTHORIZER_SETTING, has_authenticating_listener
-from strandline_operator.kubernetes.client_listeners import (
-    INTERNAL_LISTENER,
-)
+from strandline_cluster.reports.reasons import Effect, Reason
+from strandline_operator.controller.status.conditions import Problem
+from strandline_operator.kubernetes.access import AUTHORIZER_SETTING
+from strandline_operator.kubernetes.client_listeners import INTERNAL_LISTENER
 from strandline_operator.kubernetes.config_maps import stored_settings, value_for_listener
 from strandline_operator.kubernetes.observed import Observed
+from strandline_operator.kubernetes.origin import current_origin, recorded_origin
+from strandline_operator.kubernetes.settings import OperatorSettings
 
+_GUIDE: Final = "docs/guides/upgrade.md#clusters-that-are-open"
 _FORMER_DEFAULT_LISTENER: Final[dict[str, Any]] = {"name": "PLAIN", "port": 9092}
 
 
-@dataclass(frozen=True, slots=True)
-class Openings:
-    """The openings of one Cluster. The value is false if there are none."""
-
-    listeners: frozenset[str] = frozenset()
-    """The listeners that require no credentials, and that the spec lacks or lists without `authentication`."""
-    authorization: bool = False
-    """Whether brokers authenticate clients but enforce no ACLs, and the spec has no `authorization`."""
-    http_port: bool = False
-    """Whether every source reaches the HTTP port, and the spec has no `networkPolicy.monitoring`."""
-
-    def __bool__(self) -> bool:
-        return bool(self.listeners) or self.authorization or self.http_port
+class _Opening(NamedTuple):
+    finding: str
+    remedy: str
+    """The edit of the spec that states the opening."""
 
 
-def openings_of(cluster: Cluster, observed: Observed, *, has_policies: bool) -> Openings:
-    """Return the openings of a Cluster that 0.7.0 has set up. `has_policies` is whether the operator creates policies.
+_DEFAULT_LISTENER: Final = _Opening(
+    "port 9092 requires no credentials",
+    "set spec.listeners to `[{name: PLAIN, port: 9092, authentication: {type: none}}]`",
+)
+_NO_ACLS: Final = _Opening(
+    "ACLs are not enforced",
+    "set spec.authorization to `{type: simple, allowEveryoneIfNoAclFound: true}`, with superUsers for the users that "
+    "stored ACLs would lock out",
+)
+_HTTP_PORT: Final = _Opening(
+    "every source reaches the HTTP port", "list the permitted sources in spec.networkPolicy.monitoring"
+)
 
-    If the brokers' ConfigMap is gone, nothing shows that they were open, so they count as closed.
+
+def opening_problem(
+    cluster: Cluster, observed: Observed, leases: Iterable[BrokerLease], settings: OperatorSettings
+) -> Problem | None:
+    """Return the problem of a Cluster that has openings, or None."""
+    openings = _find_openings(cluster, observed, leases, settings)
+    if not openings:
+        return None
+    steps = ". ".join(f"Because {opening.finding}, {opening.remedy}" for opening in openings)
+    message = (
+        f"Cluster {cluster.name} is open in a way that its spec does not state, so the operator changes none of its "
+        f"objects and workers. {steps}. See {_GUIDE}"
+    )
+    return Problem(Reason.ACCESS_NOT_STATED, message, Effect.NEEDS_ACTION)
+
+
+def _find_openings(
+    cluster: Cluster, observed: Observed, leases: Iterable[BrokerLease], settings: OperatorSettings
+) -> list[_Opening]:
+    """Return the openings, but only with evidence that 0.7.0 has set up the Cluster.
+
+    The objects of any other Cluster are also more open than its spec just after a user has closed the spec.
     """
     if observed.config_map is None:
-        return Openings()
-    settings = stored_settings(observed.config_map)
-    running_ports = _listener_ports(settings)
-    open_ports = {name: port for name, port in running_ports.items() if _is_open(name, settings)}
-    listeners = frozenset(
-        entry["name"]
-        for entry in cluster.spec.get("listeners") or (_FORMER_DEFAULT_LISTENER,)
-        if not entry.get("authentication") and open_ports.get(entry["name"]) == entry["port"]
-    )
-    authenticates_without_acls = open_ports != running_ports and AUTHORIZER_SETTING not in settings
-    would_get_acls = cluster.authorization is None and has_authenticating_listener(
-        with_open_listeners(cluster, listeners)
-    )
+        return []  # Nothing shows that the brokers were open.
+    has_old_broker = any(lease.format_version < FORMAT_11 for lease in leases)
+    # Only the rules of 0.7.0 build an open template from this very spec. That evidence outlasts the Leases.
+    current = current_origin(cluster, settings)
+    recorded = recorded_origin(observed, cluster, current)
+    is_template_from_spec = recorded is not None and recorded.same_cluster(current)
+    if not (has_old_broker or is_template_from_spec):
+        return []
+    broker_settings = stored_settings(observed.config_map)
+    openings = list(_client_openings(cluster, broker_settings))
+    # The template does not depend on the NetworkPolicy, so only the Leases are evidence for this opening.
+    would_restrict_http = has_old_broker and settings.network_policy and _has_default_monitoring(cluster)
+    if would_restrict_http and _admits_every_source(observed.policy, broker_settings.get("http_port")):
+        openings.append(_HTTP_PORT)
+    return openings
+
+
+def _client_openings(cluster: Cluster, settings: Mapping[str, Any]) -> Iterator[_Opening]:
+    """Yield the openings of the listeners and of the ACLs. `settings` are those of the brokers."""
+    ports = _listener_ports(settings)
+    open_ports = {name: port for name, port in ports.items() if _is_open(name, settings)}
+    would_authenticate = False
+    for entry in cluster.spec.get("listeners") or (_FORMER_DEFAULT_LISTENER,):
+        name, authentication = entry["name"], entry.get("authentication") or {}
+        if authentication or open_ports.get(name) != entry["port"]:
+            would_authenticate |= authentication.get("type") != NO_AUTHENTICATION
+        elif entry is _FORMER_DEFAULT_LISTENER:
+            yield _DEFAULT_LISTENER
+        else:
+            yield _Opening(
+                f"listener {name} requires no credentials", "give it `authentication: {type: none}`"
+            )
+    authenticates_without_acls = open_ports != ports and AUTHORIZER_SETTING not in settings
+    if authenticates_without_acls and would_authenticate and cluster.authorization is None:
+        yield _NO_ACLS
+
+
+def _has_default_monitoring(cluster: Cluster) -> bool:
+    """Return whether the spec leaves open who may reach the HTTP port. Tenants have always closed that port."""
     monitoring = (cluster.spec.get("networkPolicy") or {}).get("monitoring")
-    would_restrict_http = has_policies and monitoring is None and not cluster.spec.get("tenants")
-    return Openings(
-        listeners,
-        authorization=authenticates_without_acls and would_get_acls,
-        http_port=would_restrict_http and _admits_every_source(observed.policy, settings.get("http_port")),
-    )
-
-
-def with_open_listeners(cluster: Cluster, names: frozenset[str]) -> Cluster:
-    """Return the Cluster with a spec that states these listeners, from `Openings.listeners`, as open."""
-    if not names:
-        return cluster
-    entries = [
-        {**entry, "authentication": {"type": NO_AUTHENTICATION}} if entry["name"] in names else entry
-        for entry in cluster.spec.get("listeners") or (_FORMER_DEFAULT_LISTENER,)
-    ]
-    return replace(cluster, spec={**cluster.spec, "listeners": entries})
-
-
-def as_reported(cluster: Cluster) -> Cluster:
-    """Return the Cluster with the default listener of 0.7.0 if its status shows that it still has that listener.
-
-    This serves the callers that do not read the brokers' objects, and so cannot call `openings_of`.
-    """
-    if cluster.spec.get("listeners"):
-        return cluster
-    reported_names = frozenset(listener["name"] for listener in cluster.status.get("listeners") or ())
-    return with_open_listeners(cluster, reported_names & {_FORMER_DEFAULT_LISTENER["name"]})
+    return monitoring is None and not cluster.spec.get("tenants")
 
 
 def _listener_ports(settings: Mapping[str, Any]) -> dict[str, int]:
@@ -102,6 +126,6 @@ def _is_open(listener: str, settings: Mapping[str, Any]) -> bool:
 
 def _admits_every_source(policy: Object | None, port: object) -> bool:
     if policy is None:
-        return True
+        return False  # A new Cluster may lack its policy too, and may have the Leases of a deleted one.
     unrestricted = (rule for rule in policy["spec"].get("ingress") or () if not rule.get("from"))
     return any(entry.get("port") == port for rule in unrestricted for entry in rule.get("ports") or ())

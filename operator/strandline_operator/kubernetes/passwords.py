@@ -56,7 +56,6 @@ from strandline_operator.kubernetes.client_listeners import (
     listener_entries,
 )
 from strandline_operator.kubernetes.names import FIELD_MANAGER
-from strandline_operator.kubernetes.openings import as_reported
 from strandline_operator.kubernetes.plan import is_orphan, is_owned
 
 # Identifies the client settings in a Secret, so that outdated ones are detected from the metadata alone. The value
@@ -77,9 +76,7 @@ def login_connection(cluster: Cluster) -> Connection | None:
     """
     statuses = cluster.status.get("listeners") or ()
     addresses = {status["name"]: status.get("bootstrap", "") for status in statuses}
-    listeners = [
-        listener for listener in client_listeners(as_reported(cluster)) if listener.authentication == SCRAM
-    ]
+    listeners = [listener for listener in client_listeners(cluster) if listener.authentication == SCRAM]
     if not listeners:
         return None
     preferred = min(

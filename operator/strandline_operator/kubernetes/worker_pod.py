@@ -23,7 +23,6 @@ from strandline_operator.controller.world import is_paused
 from strandline_operator.kubernetes import objects
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.names import FIELD_MANAGER, KEEP_ANNOTATIONS, TMP_VOLUME, checksum
-from strandline_operator.kubernetes.openings import as_reported
 from strandline_operator.kubernetes.settings import OperatorSettings
 
 # Each Secret is mounted in the subdirectory that `volume_name` returns.
@@ -83,7 +82,7 @@ def open_address(cluster: Cluster, namespace: str, settings: OperatorSettings) -
 
     The worker uses this address if its resource has no connection settings for the Cluster.
     """
-    blueprint = Blueprint(as_reported(cluster), namespace, settings, cluster.replicas)
+    blueprint = Blueprint(cluster, namespace, settings, cluster.replicas)
     for listener in blueprint.listeners:
         if listener.security_protocol == "PLAINTEXT" and not listener.external:
             return f"{blueprint.service_host(blueprint.bootstrap_service)}:{listener.port}"

@@ -21,10 +21,19 @@ import logging
 import random
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final, NamedTuple
 
-from strandline_cluster.model import CLUSTER, Cluster, Object, Resource
+from strandline_cluster.model import (
+    CLUSTER,
+    LABEL_CLUSTER,
+    LEASE,
+    MALFORMED,
+    BrokerLease,
+    Cluster,
+    Object,
+    Resource,
+)
 from strandline_cluster.network.backoff import Backoff
 from strandline_cluster.reports.reasons import Effect, Listing, Reason
 from strandline_cluster.reports.workers import REPORT_INTERVAL_S, WorkerKind
@@ -36,6 +45,10 @@ from strandline_operator.controller.status.conditions import Problem, rejection
 from strandline_operator.controller.status.worker_status import worker_status
 from strandline_operator.controller.users.administrator import generated_administrator
 from strandline_operator.kubernetes.client import KubernetesClient
+from strandline_operator.kubernetes.config_maps import mounted_config
+from strandline_operator.kubernetes.names import broker_set_name
+from strandline_operator.kubernetes.observed import observe
+from strandline_operator.kubernetes.openings import opening_problem
 from strandline_operator.kubernetes.plan import Apply, Blocked, Remove, plan
 from strandline_operator.kubernetes.plan import Key as ChildKey
 from strandline_operator.kubernetes.pod_progress import stall_time_of
@@ -235,13 +248,13 @@ class WorkerController(ABC):
             return [Problem(Reason.CLUSTER_NOT_FOUND, message)]
         spec_problem = self.spec_problem(resource, cluster, namespace)
         if spec_problem is not None:
-            return [spec_problem]
+            return [await self._read_opening_problem(cluster, namespace, store) or spec_problem]
         if not cluster.status.get("clusterId"):
             message = f"Cluster {cluster.name} has not started yet"
             return [Problem(Reason.WAITING_FOR_BROKERS, message, listing=Listing.OWN_CONDITION)]
         pod = self.pod(resource, cluster, namespace)
         name = self.worker.child_name(resource.meta.name)
-        children = await self._read_children(namespace, name)
+        children = await self._read_objects(namespace, name, _CHILD_KINDS)
         deployment = children.get(("Deployment", name))
         # A pod that starts before its Secret exists would see the Secret only about a minute after its creation. It is
         # faster to create the Deployment afterwards.
@@ -252,7 +265,10 @@ class WorkerController(ABC):
         stop_reason = await self.stop_reason(cluster, store)
         is_stopped = stop_reason is not None
         desired = worker_children(pod, resource.meta, namespace, self.settings, is_stopped=is_stopped)
-        for step in plan(desired, children, resource.meta.uid):
+        steps = plan(desired, children, resource.meta.uid)
+        if steps and (problem := await self._read_opening_problem(cluster, namespace, store)):
+            return [problem]
+        for step in steps:
             if isinstance(step, Blocked):
                 # The pod must not run with a ServiceAccount or a Role of another owner.
                 return [_conflict(kind, children[step.kind, name])]
@@ -262,13 +278,30 @@ class WorkerController(ABC):
         pods, _ = await self._client.list("Pod", namespace, {owner_label(self.worker): resource.meta.name})
         return _pod_problems(self.worker, deployment or {}, pods)
 
-    async def _read_children(self, namespace: str, name: str) -> dict[ChildKey, Object]:
-        children = {}
-        for kind in _CHILD_KINDS:
-            child = await self._client.get(kind, namespace, name)
-            if child is not None:
-                children[kind, name] = {**child, "kind": kind}
-        return children
+    async def _read_opening_problem(
+        self, cluster: Cluster, namespace: str, store: ClusterStore
+    ) -> Problem | None:
+        """Return the problem of a Cluster that is open without saying so.
+
+        The Cluster's status does not suffice, because a new operator may reach the worker before the Cluster.
+        """
+        name = broker_set_name(cluster.name)
+        objects = await self._read_objects(namespace, name, ("StatefulSet", "NetworkPolicy"))
+        if ("StatefulSet", name) not in objects:
+            return None
+        config_name = mounted_config(objects["StatefulSet", name]["spec"]["template"])
+        objects |= await self._read_objects(namespace, config_name, ("ConfigMap",))
+        leases, _ = await store.list(LEASE, (LABEL_CLUSTER, cluster.name))
+        observed = observe(cluster.name, namespace, objects, pods=())
+        return opening_problem(cluster, observed, _well_formed(leases), self.settings)
+
+    async def _read_objects(self, namespace: str, name: str, kinds: Sequence[str]) -> dict[ChildKey, Object]:
+        objects = {}
+        for kind in kinds:
+            obj = await self._client.get(kind, namespace, name)
+            if obj is not None:
+                objects[kind, name] = {**obj, "kind": kind}
+        return objects
 
     async def _find_missing_secret(self, pod: WorkerPod, namespace: str) -> Problem | None:
         for field, secret in pod.secrets.items():
@@ -283,6 +316,12 @@ class WorkerController(ABC):
             logger.info("applied %s %s/%s (%s)", step.object["kind"], namespace, name, step.reason)
         else:
             await self._client.delete(step.kind, namespace, name, step.uid)
+
+
+def _well_formed(leases: Iterable[Object]) -> Iterator[BrokerLease]:
+    for lease in leases:
+        with contextlib.suppress(*MALFORMED):
+            yield BrokerLease.from_object(lease)
 
 
 def no_open_listener(cluster: Cluster, field: str) -> Problem:

@@ -82,7 +82,7 @@ class Reports:
         )
 
     def set_platform_error(self, problem: Problem) -> None:
-        """Report why the platform cannot be read. The last known addresses stay."""
+        """Report why the platform cannot be read or changed. The last known addresses stay."""
         self._replace_platform(self.platform._replace(problems=(problem,)))
 
     def mark_platform_outdated(self) -> None:

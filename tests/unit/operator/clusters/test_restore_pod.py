@@ -20,7 +20,7 @@ from strandline_cluster.bucket.restore_status import (
 from strandline_cluster.model import CLUSTER_STATE, ClusterState
 from strandline_cluster.stores.patches import annotate_state
 from strandline_cluster.validation.quantity import format_time, parse_quantity
-from strandline_operator.clusters.restore import old_image_problems, restore_pod_problems
+from strandline_operator.clusters.restore import restore_pod_problems
 from strandline_operator.kubernetes.restore_pod import restore_children
 
 pytestmark = run_with(asyncio.run)
@@ -148,25 +148,6 @@ async def test_a_bucket_alone_runs_the_restore_pod_first():
         assert ROOT not in b.api.objects
         await annotate_state(b.store, "demo", ANNOTATION_RESTORE, RestoreStatus.of(RestorePhase.SKIPPED).text)
         await b.until(lambda: ROOT in b.api.objects)
-
-
-@pytest.mark.parametrize(
-    ("spec", "phase", "now_ms", "is_asked"),
-    [
-        ({"image": "strandline:0.7.0"}, RestorePhase.PENDING, 20_000, True),
-        ({"image": "strandline:0.7.0"}, RestorePhase.PENDING, 19_000, False),
-        ({"image": "strandline:0.7.0", "bootstrap": REQUIRED}, RestorePhase.PENDING, 20_000, False),
-        ({"image": "strandline:patched"}, RestorePhase.RESTORING, 20_000, False),
-        ({}, RestorePhase.PENDING, 20_000, False),
-    ],
-)
-def test_an_image_that_never_begins_needs_the_field(spec, phase, now_ms, is_asked):
-    running = {"name": "broker", "state": {"running": {"startedAt": format_time(0)}}}
-    client = AsyncMock(get=AsyncMock(return_value={"status": {"containerStatuses": [running]}}))
-    blueprint = blueprint_of_spec({"tiering": TIERING, **spec})
-    state = ClusterState("demo", restore=RestoreStatus.of(phase))
-    problems = asyncio.run(old_image_problems(client, blueprint, state, now_ms))
-    assert ["needs spec.bootstrap.fromBucket" in problem.message for problem in problems] == [True] * is_asked
 
 
 def restore_affinity(affinity):
