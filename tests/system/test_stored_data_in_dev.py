@@ -1,7 +1,7 @@
 """The archives of formats 7 to 10 start through `strandline dev`, as those of the earlier formats do in their own tests.
 
 Clusters on virtual time wrote these archives, so the tests first arrange them as a data directory. The archive of format 10
-has only a bucket, because that format changed nothing on volumes.
+has only a bucket. `test_stored_releases.py` has whole data directories of formats 10 and 11.
 """
 
 import contextlib
