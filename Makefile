@@ -426,7 +426,7 @@ upgrade: $(STAMP) ## a rolling upgrade from COMMIT (the previous version) under 
 	$(TURN) $(BIN)/python -m tests.crash.upgrade_run --commit $(COMMIT)
 
 .PHONY: upgrade-skipped
-upgrade-skipped: $(STAMP) ## a broker exits beside running brokers of 0.6.0, and starts once they have stopped [git, the repository's history]
+upgrade-skipped: $(STAMP) ## a broker exits beside running brokers of 0.7.0, and starts once they have stopped [git, the repository's history]
 	$(TURN) $(BIN)/python -m tests.crash.skipped_release_run
 
 .PHONY: upgrade-journal

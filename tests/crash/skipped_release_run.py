@@ -1,6 +1,6 @@
 """An upgrade that skips the previous release: `python -m tests.crash.skipped_release_run`.
 
-`strandline dev` of version 0.6.0 runs three brokers. Broker 0 is then restarted with this version. It must exit with both
+`strandline dev` of version 0.7.0 runs three brokers. Broker 0 is then restarted with this version. It must exit with both
 remedies, and leave its volume and its Lease unchanged. The old brokers are then killed, so that their Leases stay held. The
 same cluster must start with this version, and have all records.
 """
@@ -22,7 +22,7 @@ from tests.real.earlier import checkout
 
 from strandline_cluster.formats import FORMAT_VERSION, MIN_FORMAT, MIN_RELEASE
 
-COMMIT = "4df1b4c2"
+COMMIT = "12eae4a2"
 REMEDIES = f"Upgrade all brokers to {MIN_RELEASE} first, or stop all of them"
 TOPIC = "orders"
 VALUES = [b"order %d" % number for number in range(100)]

@@ -1,11 +1,11 @@
-"""A rolling upgrade with compacted topics under load: `python -m tests.crash.upgrade_run --commit 12eae4a2`.
+"""A rolling upgrade with compacted topics under load: `python -m tests.crash.upgrade_run --commit 5e1f9ebd`.
 
 `strandline dev` of the previous release runs three brokers with tails, while librdkafka rewrites and deletes keys, partly
 in transactions. Two brokers are upgraded and rolled back, as after an unfinished upgrade. Then all brokers are replaced,
 one at a time. One of them is rolled back, must lead partitions that the newer brokers have written, and is upgraded again.
 All brokers then take the way back. Finally the cluster is lost and restored from its bucket. Both versions must also
-restore the copies of the bucket in `STAGES`. Each must return to the last tail, except that the earlier version skips the
-tails of the fully upgraded cluster. The run exits with 1 if a key has a wrong value.
+restore the copies of the bucket in `STAGES`. Each must return to the last tail. The run exits with 1 if a key has a
+wrong value.
 
 With `--slow-volumes`, which needs root, the brokers must use their journals.
 
@@ -48,6 +48,7 @@ from tests.real.bucket_copy import copy_live_bucket
 from tests.real.dev_cluster import DevCluster
 from tests.real.earlier import SOURCES, checkout, running_from
 
+import strandline_broker
 from strandline_broker.compiled.form import FORM
 from strandline_cluster.formats import FORMAT_VERSION
 from strandline_tiered.formats.keys import parse_key
@@ -75,11 +76,13 @@ SETTINGS = (
     f"tiering_tail_interval_ms={1000 * upgrade_tails.INTERVAL_S}",
 )
 BEFORE, MIDWAY, UPGRADED, WAY_BACK = STAGES = ("before", "midway", "upgraded", "way-back")
-# Each Python process reads the file once, so a running broker keeps its version.
+# Each Python process reads the file once, so a running broker keeps its version. The process records which source it
+# finds, because two releases may announce the same format.
 SITE_CUSTOMIZE = f"""
-import pathlib, sys
+import importlib.util, os, pathlib, sys
 tree = pathlib.Path(__file__).with_name("tree").read_text()
 sys.path[:0] = [f"{{tree}}/{{name}}" for name in {SOURCES!r} if tree]
+pathlib.Path(__file__).with_name(f"source-{{os.getpid()}}").write_text(importlib.util.find_spec("strandline_broker").origin)
 """
 Values = dict[tuple[str, bytes], bytes]
 
@@ -191,7 +194,10 @@ def restart_broker(cluster: NemesisCluster, broker: int, selector: Path, tree: s
     selector.write_text(tree)
     old_pid = cluster.send(broker, signal.SIGTERM)
     wait_for(f"broker {broker} restarts", lambda: cluster.any_pid(broker) not in (None, old_pid))
-    cluster.wait_for_broker(broker, other_than=old_pid)
+    pid = cluster.wait_for_broker(broker, other_than=old_pid)
+    source = Path(selector.with_name(f"source-{pid}").read_text())
+    expected = Path(tree, "broker", "strandline_broker") if tree else Path(strandline_broker.__file__).parent
+    assert source.parent.samefile(expected), f"broker {broker} runs {source}"
     problems = cluster.wait_until_well(TIMEOUT_S)
     assert not problems, problems
 
@@ -247,7 +253,7 @@ def abandon_upgrade(cluster: NemesisCluster, selector: Path, old: str) -> str:
     for broker in (1, 0):
         replace_broker(cluster, broker, selector, old)
     assert format_versions(cluster) == {old_format}
-    return f"upgraded brokers 0 and 1, and rolled both back to format {old_format}"
+    return "upgraded brokers 0 and 1, and rolled both back"
 
 
 def flush(cluster: NemesisCluster) -> None:
@@ -263,7 +269,7 @@ def wait_for_tails(bucket: Path) -> None:
 
 
 def save_bucket_with_tails(cluster: NemesisCluster, bucket: Path, stage: str) -> None:
-    """Copy the bucket. The copy is repeated until it has a chain of the stage's format."""
+    """Copy the bucket. The copy is repeated until it has a chain."""
     target = bucket.with_name(f"bucket-{stage}")
 
     def has_copied_chain() -> bool:
@@ -271,7 +277,7 @@ def save_bucket_with_tails(cluster: NemesisCluster, bucket: Path, stage: str) ->
         shutil.rmtree(target, ignore_errors=True)
         copy_live_bucket(map(cluster.wait_for_broker, range(cluster.brokers)), bucket, target)
         backup = upgrade_tails.load_backup(target)
-        if backup is None or (backup.earlier_cut != backup.tail) != (stage == UPGRADED):
+        if backup is None:
             return False
         point_ends, tail_ends = (
             upgrade_tails.expected_ends(cut, PLAIN) for cut in (backup.point, backup.tail)
@@ -328,18 +334,15 @@ def restore_with_tails(work: Path, stage: str, tree: str, name: str) -> str:
     """Verify and restore a copy of the bucket with tails, with the version in `tree`. Return a line of the report."""
     bucket, data = work / f"bucket-{stage}-{name}", work / f"data-{stage}-{name}"
     shutil.copytree(work / f"bucket-{stage}", bucket)
-    source, _, tail, earlier_cut = upgrade_tails.load_backup(bucket)
-    cut = earlier_cut if tree else tail
+    source, _, tail = upgrade_tails.load_backup(bucket)
     with running_from(Path(tree) if tree else None):
-        if cut == tail:  # The earlier version's verification reports the tails that it cannot read.
-            strandline("tier", "verify", "--bucket", bucket, "--deep")
+        strandline("tier", "verify", "--bucket", bucket, "--deep")
         options = ("--from", source, "--recovery-target", "point", "--brokers", 1, "--json")
         report = json.loads(strandline("tier", "restore", "--bucket", bucket, "--data-dir", data, *options))
         with DevCluster(data, options=("--bucket", str(bucket))) as restored:
             _, ends = consume(restored.bootstrap)
-    result = "verified it and restored its last tail" if cut == tail else "restored an earlier cut"
-    line = f"the {name} version read the copy `{stage}` of the bucket, and {result}"
-    differences = "; ".join(upgrade_tails.compare_restore(report, ends, cut, PLAIN))
+    line = f"the {name} version verified the copy `{stage}` of the bucket, and restored its last tail"
+    differences = "; ".join(upgrade_tails.compare_restore(report, ends, tail, PLAIN))
     return f"FINDING {line}, but {differences}" if differences else f"{line} of {report['point']['time']}"
 
 

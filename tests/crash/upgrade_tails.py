@@ -1,7 +1,6 @@
 """The tails in the bucket of `upgrade_run`, and the check of what each version restores from such a bucket."""
 
 import asyncio
-import itertools
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
@@ -11,7 +10,7 @@ from uuid import UUID
 from strandline_tiered.formats.restore_point import Point, load_newest_point
 from strandline_tiered.stores.directory_store import DirectoryStore
 from strandline_tiered.tails.chain import load_chain, load_tail
-from strandline_tiered.tails.tail import FULL_VERSION, StoredTail
+from strandline_tiered.tails.tail import StoredTail
 
 INTERVAL_S = 1
 Ends = Mapping[tuple[str, int], int]
@@ -24,8 +23,6 @@ class Backup(NamedTuple):
     cluster_id: UUID
     point: Point
     tail: StoredTail
-    earlier_cut: Point | StoredTail
-    """The last cut that the earlier version restores, because it skips the tails of a newer format."""
 
 
 def objects(bucket: Path, suffix: str = "") -> set[str]:
@@ -41,9 +38,7 @@ def load_backup(bucket: Path) -> Backup | None:
         heads = (await load_chain(store, cluster_id, point.name)).heads
         if not heads:
             return None
-        readable = list(itertools.takewhile(lambda head: head.version == FULL_VERSION, heads))
-        earlier_cut = await load_tail(store, cluster_id, readable[-1].name) if readable else point
-        return Backup(cluster_id, point, await load_tail(store, cluster_id, heads[-1].name), earlier_cut)
+        return Backup(cluster_id, point, await load_tail(store, cluster_id, heads[-1].name))
 
     (points,) = bucket.glob("*/points")
     return asyncio.run(load(DirectoryStore(bucket), UUID(points.parent.name)))
@@ -58,10 +53,10 @@ def expected_ends(cut: Point | StoredTail, topic: str) -> Ends:
     }
 
 
-def compare_restore(report: Mapping, ends: Ends, cut: Point | StoredTail, topic: str) -> Iterator[str]:
-    """Yield the differences between a restore and the point or tail to which it must return."""
-    taken_at_ms = cut.taken_at_ms if isinstance(cut, Point) else cut.head.taken_at_ms
-    expected = expected_ends(cut, topic)
+def compare_restore(report: Mapping, ends: Ends, tail: StoredTail, topic: str) -> Iterator[str]:
+    """Yield the differences between a restore and the tail to which it must return."""
+    taken_at_ms = tail.head.taken_at_ms
+    expected = expected_ends(tail, topic)
     reported = report["point"]["time"]
     if int(datetime.fromisoformat(reported).timestamp()) != taken_at_ms // 1000:
         yield f"it reports {reported} instead of Unix time {taken_at_ms // 1000}"
