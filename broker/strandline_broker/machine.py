@@ -32,9 +32,9 @@ Transactions use two more fields of `Effects`:
 
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, Protocol
-from uuid import UUID
+from typing import Any, NamedTuple, Protocol
 
+from strandline_broker.txn_partition import TxnPartition
 from strandline_protocol.errors import ErrorCode
 
 #: A whole response body (for `strandline_protocol.cold.encode_response`).
@@ -82,49 +82,6 @@ class ProducerEpoch(NamedTuple):
 
     producer_id: int
     epoch: int
-
-
-NO_TOPIC_ID: Final = UUID(int=0)
-_ID_SEPARATOR: Final = "+"  # not legal in a topic name
-
-
-class TxnPartition(NamedTuple):
-    """A partition that a transaction writes to.
-
-    The topic id distinguishes the topic from a later one with the same name. It is `NO_TOPIC_ID` for internal topics,
-    which are never deleted, and in clusters whose format version is below 5.
-    """
-
-    topic: str
-    partition: int
-    topic_id: UUID = NO_TOPIC_ID
-
-    @property
-    def has_id(self) -> bool:
-        """Whether the topic id is known."""
-        return self.topic_id != NO_TOPIC_ID
-
-    @property
-    def by_name(self) -> TxnPartition:
-        """The same partition without its topic id."""
-        return TxnPartition(self.topic, self.partition)
-
-    @property
-    def qualified_name(self) -> str:
-        """The topic's name with its id appended, as in `orders+<32 hex digits>`, or only the name if the id is unknown.
-
-        Kafka's transaction APIs have no field for a topic id, so brokers send each other this string as the name.
-        """
-        return f"{self.topic}{_ID_SEPARATOR}{self.topic_id.hex}" if self.has_id else self.topic
-
-    @classmethod
-    def parse(cls, qualified_name: str, partition: int) -> TxnPartition:
-        """Return the partition for a `qualified_name` from another broker. A malformed id stays part of the name."""
-        topic, _, digits = qualified_name.partition(_ID_SEPARATOR)
-        try:
-            return cls(topic, partition, UUID(digits))
-        except ValueError:
-            return cls(qualified_name, partition)
 
 
 class Decision(NamedTuple):
@@ -188,74 +145,3 @@ class StateMachine(Replayed, Protocol):
     def append_failed(self, token: object, error: ErrorCode, now_ms: int) -> Effects:
         """Handle the failure to append the records that belong to `token`."""
         ...
-
-
-@dataclass(slots=True)
-class _Timer:
-    deadline_ms: int
-    """When the timer is really due."""
-    fires_at_ms: int
-    """When the runtime fires the timer. It is earlier than `deadline_ms` if the timer was postponed since."""
-
-
-class TimerTable:
-    """The deadlines of a shard's timers, kept so that postponing a timer costs the runtime nothing.
-
-    Every heartbeat postpones its member's deadline, thousands of times per second in a large cluster. The table therefore
-    only notes a later deadline, and lets the runtime's timer fire at the former time. For example:
-
-        arm(key, 100)    returns (key, 100), so the runtime sets a timer
-        arm(key, 130)    returns None, so the runtime's timer stays at 100
-        fire(key, 100)   is not due, and returns the update (key, 130)
-        fire(key, 130)   is due
-
-    The shard must add each update that a method returns to `Effects.timers`.
-    """
-
-    __slots__ = ("_timers",)
-
-    def __init__(self) -> None:
-        self._timers: dict[TimerKey, _Timer] = {}
-
-    def __contains__(self, key: TimerKey) -> bool:
-        return key in self._timers
-
-    def deadline_ms(self, key: TimerKey) -> int | None:
-        """Return when a timer is due, or None if it is not set."""
-        timer = self._timers.get(key)
-        return None if timer is None else timer.deadline_ms
-
-    def arm(self, key: TimerKey, deadline_ms: int) -> TimerUpdate | None:
-        """Set or move a timer. Return an update only if the timer is new, or if the runtime would fire it too late."""
-        timer = self._timers.get(key)
-        if timer is not None and timer.fires_at_ms <= deadline_ms and key != EXPIRY:
-            timer.deadline_ms = deadline_ms
-            return None
-        self._timers[key] = _Timer(deadline_ms, fires_at_ms=deadline_ms)
-        return key, deadline_ms
-
-    def cancel(self, key: TimerKey) -> TimerUpdate | None:
-        """Cancel a timer. Return the update that cancels it in the runtime, or None if the timer was not set."""
-        if key not in self._timers:
-            return None
-        del self._timers[key]
-        return key, None
-
-    def fire(self, key: TimerKey, now_ms: int) -> tuple[bool, TimerUpdate | None]:
-        """Handle a timer that the runtime has fired. Return whether it is due, and an update for the runtime, if any.
-
-        A timer that is due is removed. A timer that was postponed is not due, and the update sets it again. A timer that
-        was cancelled is not due either, and needs no update.
-        """
-        timer = self._timers.get(key)
-        if timer is None:
-            return False, None
-        if now_ms < timer.deadline_ms and key != EXPIRY:
-            timer.fires_at_ms = timer.deadline_ms
-            return False, (key, timer.deadline_ms)
-        del self._timers[key]
-        return True, None
-
-    def clear(self) -> None:
-        """Remove all timers without notifying the runtime."""
-        self._timers.clear()

@@ -13,11 +13,11 @@ from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.log.compaction import cleaner
 from strandline_broker.log.compaction.cleaner_worker import InlineWorker
 from strandline_broker.log.housekeeping.upkeep import LogUpkeep
-from strandline_broker.machine import TimerTable
 from strandline_broker.server.broker import Broker
 from strandline_broker.server.clocks import watch
 from strandline_broker.server.clocks.watch import ClockWatch
 from strandline_broker.tiering.retention import TieredRetention
+from strandline_broker.timer_table import TimerTable
 from strandline_operator.controller import decisions
 from strandline_operator.controller.runtime.checked_clock import CheckedClock
 from strandline_operator.controller.runtime.loop import Controller

@@ -37,11 +37,12 @@ if TYPE_CHECKING:
     from strandline_broker.clients.recorder import ClientRecorder
     from strandline_broker.coordinator.share import ShareCoordinator
     from strandline_broker.coordinator.transactions import TransactionCoordinator
-    from strandline_broker.machine import Ticket, TxnPartition
+    from strandline_broker.machine import Ticket
     from strandline_broker.net.connection import Connection
     from strandline_broker.problems import Problems
     from strandline_broker.replica.partition import Marker
     from strandline_broker.share.state import ShareStateStore
+    from strandline_broker.txn_partition import TxnPartition
     from strandline_protocol.apis import ApiKey
     from strandline_protocol.primitives import EncodedRow
 

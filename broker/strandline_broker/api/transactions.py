@@ -14,7 +14,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.machine import ProducerEpoch, TxnPartition
+from strandline_broker.machine import ProducerEpoch
+from strandline_broker.txn_partition import TxnPartition
 from strandline_protocol.errors import ErrorCode
 
 Codes = Mapping[TxnPartition, ErrorCode]

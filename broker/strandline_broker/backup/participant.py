@@ -68,9 +68,9 @@ if TYPE_CHECKING:
     from strandline_broker.backup.tails.leaders import LeaderDigests
     from strandline_broker.coordinator.slot import Slot
     from strandline_broker.coordinator.transactions import TransactionCoordinator
-    from strandline_broker.machine import TxnPartition
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import Tiering
+    from strandline_broker.txn_partition import TxnPartition
     from strandline_cluster.views.view import ClusterView
 
 PAUSE_LIMIT_S = 1.0

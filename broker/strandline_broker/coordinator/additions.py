@@ -19,7 +19,8 @@ from strandline_protocol.errors import ErrorCode
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from strandline_broker.machine import Body, ProducerEpoch, TxnPartition
+    from strandline_broker.machine import Body, ProducerEpoch
+    from strandline_broker.txn_partition import TxnPartition
 
 MAX_WAIT_S: Final = 0.1
 

@@ -27,9 +27,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from strandline_broker.coordinator.broker_link import BrokerLink
 from strandline_broker.limits import RateLimitedLog
-from strandline_broker.machine import TxnPartition
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.partition import Marker
+from strandline_broker.txn_partition import TxnPartition
 from strandline_cluster.model import NO_LEADER
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS
 from strandline_protocol.apis import ApiKey

@@ -27,9 +27,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
 from strandline_broker.coordinator.broker_link import BrokerLink
-from strandline_broker.machine import ProducerEpoch, TxnPartition
+from strandline_broker.machine import ProducerEpoch
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica import uncoordinated
+from strandline_broker.txn_partition import TxnPartition
 from strandline_cluster.model import PARTITION_SET
 from strandline_cluster.partitions.internal_topics import TRANSACTION_STATE
 from strandline_protocol.apis import ApiKey

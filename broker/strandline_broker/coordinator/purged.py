@@ -22,7 +22,7 @@ from strandline_cluster.stores.store import StoreError
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from strandline_broker.machine import TxnPartition
+    from strandline_broker.txn_partition import TxnPartition
     from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 

@@ -43,12 +43,13 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 
     from strandline_broker.coordinator.markers import Job, WriteMarker
-    from strandline_broker.machine import Body, Decision, Effects, ProducerEpoch, Ticket, TxnPartition
+    from strandline_broker.machine import Body, Decision, Effects, ProducerEpoch, Ticket
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.problems import Problems
     from strandline_broker.replica.table import PartitionTable
     from strandline_broker.seams.clock import Clock
     from strandline_broker.txn.config import TransactionConfig
+    from strandline_broker.txn_partition import TxnPartition
     from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 

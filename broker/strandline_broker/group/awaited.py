@@ -21,7 +21,7 @@ from strandline_broker.group.consumer.records import MemberState
 from strandline_broker.group.progress import ID_SUFFIX_LENGTH
 from strandline_broker.group.rebalances import MAX_TEXT_LENGTH
 from strandline_broker.group.registry import Group
-from strandline_broker.machine import TimerTable
+from strandline_broker.timer_table import TimerTable
 from strandline_cluster.settings.group_config import ACTIVITY_KEY
 
 MAX_MEMBERS: Final = 100

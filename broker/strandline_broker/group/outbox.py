@@ -23,7 +23,8 @@ from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.progress import ID_SUFFIX_LENGTH
 from strandline_broker.group.rebalances import MAX_TEXT_LENGTH, Cause, Trigger
 from strandline_broker.group.records import OffsetKey, OffsetValue
-from strandline_broker.machine import Body, Effects, ProducerEpoch, Ticket, TimerKey, TimerTable
+from strandline_broker.machine import Body, Effects, ProducerEpoch, Ticket, TimerKey
+from strandline_broker.timer_table import TimerTable
 from strandline_protocol.errors import ErrorCode
 
 #: Errors of an append that this coordinator may recover from, so the client should retry.

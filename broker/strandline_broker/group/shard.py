@@ -75,7 +75,8 @@ from strandline_broker.group.share import lifecycle
 from strandline_broker.group.share import records as share_records
 from strandline_broker.group.share.group import ShareGroup
 from strandline_broker.group.share.lifecycle import NamedPartition
-from strandline_broker.machine import EXPIRY, Body, Effects, ProducerEpoch, Ticket, TimerKey, TimerTable
+from strandline_broker.machine import EXPIRY, Body, Effects, ProducerEpoch, Ticket, TimerKey
+from strandline_broker.timer_table import TimerTable
 from strandline_protocol.errors import ErrorCode, KafkaError
 from strandline_tiered.formats.offsets_snapshot import Groups
 

@@ -124,7 +124,7 @@ if TYPE_CHECKING:
     from strandline_broker.coordinator.transaction_gate import CoordinatorGate
     from strandline_broker.coordinator.transactions import TransactionCoordinator
     from strandline_broker.log.log import Log
-    from strandline_broker.machine import Ticket, TxnPartition
+    from strandline_broker.machine import Ticket
     from strandline_broker.membership.lease_keeper import LeaseThread
     from strandline_broker.net.peers import Peers
     from strandline_broker.problems import PartitionId
@@ -139,6 +139,7 @@ if TYPE_CHECKING:
     from strandline_broker.share.failures import ExpiredLocks, FailedRecords
     from strandline_broker.share.state import ShareStateStore
     from strandline_broker.tiering.bucket_watch import BucketWatch
+    from strandline_broker.txn_partition import TxnPartition
     from strandline_cluster.stores.store import ClusterStore
     from strandline_tiered.stores.object_store import ObjectStore
 

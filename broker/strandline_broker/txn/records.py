@@ -30,9 +30,9 @@ from collections.abc import Iterable
 from functools import lru_cache
 from uuid import UUID
 
-from strandline_broker.machine import NO_TOPIC_ID, TxnPartition
 from strandline_broker.txn.transaction import NO_EPOCH, NO_ID, Transaction, TransactionState
 from strandline_broker.txn.written_topics import WrittenTopics
+from strandline_broker.txn_partition import NO_TOPIC_ID, TxnPartition
 from strandline_protocol import primitives as p
 from strandline_protocol.errors import DecodeError
 

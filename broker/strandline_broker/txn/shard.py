@@ -29,22 +29,14 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from strandline_broker.machine import (
-    EXPIRY,
-    Body,
-    Decision,
-    Effects,
-    ProducerEpoch,
-    Ticket,
-    TimerKey,
-    TimerTable,
-    TxnPartition,
-)
+from strandline_broker.machine import EXPIRY, Body, Decision, Effects, ProducerEpoch, Ticket, TimerKey
+from strandline_broker.timer_table import TimerTable
 from strandline_broker.txn.config import TransactionConfig
 from strandline_broker.txn.records import MAX_STRING_BYTES, decode_key, decode_value, encode_key, encode_value
 from strandline_broker.txn.series import NumberedId
 from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION, NO_ID, Transaction, TransactionState
 from strandline_broker.txn.written_topics import TopicCounts, WrittenTopics
+from strandline_broker.txn_partition import TxnPartition
 from strandline_protocol.errors import ErrorCode, KafkaError, quoted
 
 _TIMEOUT = "timeout"

@@ -46,8 +46,9 @@ Source: Apache Kafka 4.2, `TransactionMetadata`, `TransactionCoordinator`.
 from enum import IntEnum
 from typing import NamedTuple
 
-from strandline_broker.machine import ProducerEpoch, TxnPartition
+from strandline_broker.machine import ProducerEpoch
 from strandline_broker.txn.written_topics import WrittenTopics
+from strandline_broker.txn_partition import TxnPartition
 from strandline_protocol.errors import ErrorCode, KafkaError
 
 NO_ID = -1

@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import NamedTuple
 from uuid import UUID
 
-from strandline_broker.machine import TxnPartition
+from strandline_broker.txn_partition import TxnPartition
 
 MAX_TOPICS = 100
 """An id that would exceed this many topics forgets those of its earlier transactions, which may be purged by now."""

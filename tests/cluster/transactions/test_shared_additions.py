@@ -10,7 +10,8 @@ from tests.harness.brokers.trio import trio
 from tests.harness.txn.cluster import FIRST, SECOND, Producer, create, read_committed
 
 from strandline_broker.coordinator.additions import MAX_WAIT_S, SharedAdditions
-from strandline_broker.machine import ProducerEpoch, TxnPartition
+from strandline_broker.machine import ProducerEpoch
+from strandline_broker.txn_partition import TxnPartition
 from strandline_cluster.partitions.internal_topics import TRANSACTION_STATE
 from strandline_protocol.errors import ErrorCode
 

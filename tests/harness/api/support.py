@@ -21,9 +21,10 @@ from strandline_broker.api.dispatch import FrameHandler, build_registry, cold_ha
 from strandline_broker.audit import Actor, AuditLog
 from strandline_broker.config.broker import BrokerConfig
 from strandline_broker.log.producers import ProducerEntry
-from strandline_broker.machine import Ticket, TxnPartition
+from strandline_broker.machine import Ticket
 from strandline_broker.replica.partition import Marker
 from strandline_broker.replica.remote import OffsetAt
+from strandline_broker.txn_partition import TxnPartition
 from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,

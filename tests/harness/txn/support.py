@@ -3,11 +3,12 @@
 from collections.abc import Iterable
 from typing import Any
 
-from strandline_broker.machine import Decision, Effects, ProducerEpoch, TimerKey, TxnPartition
+from strandline_broker.machine import Decision, Effects, ProducerEpoch, TimerKey
 from strandline_broker.txn.config import TransactionConfig
 from strandline_broker.txn.records import encode_key, encode_value
 from strandline_broker.txn.shard import EndRequest, InitRequest, TransactionShard
 from strandline_broker.txn.transaction import Transaction
+from strandline_broker.txn_partition import TxnPartition
 from strandline_protocol.errors import ErrorCode
 
 A, B = TxnPartition("a", 0), TxnPartition("b", 1)

@@ -13,12 +13,12 @@ from tests.real.old_cluster import workload
 from tests.real.old_cluster.workload import ABORTER, STREAMS_GROUP, VALUE
 
 from strandline_broker.group.records import OffsetValue, encode_offset_key, encode_offset_value
-from strandline_broker.machine import NO_TOPIC_ID, TxnPartition
 from strandline_broker.share.coordinator import records as share_records
 from strandline_broker.share.coordinator.operations import Stored
 from strandline_broker.share.state import UNSET, SharePartitionKey, ShareState
 from strandline_broker.txn import records as txn_records
 from strandline_broker.txn.transaction import NO_EPOCH, NO_ID, Transaction, TransactionState
+from strandline_broker.txn_partition import NO_TOPIC_ID, TxnPartition
 from strandline_cluster.partitions.internal_topics import (
     CONSUMER_OFFSETS,
     SHARE_GROUP_STATE,

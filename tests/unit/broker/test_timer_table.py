@@ -1,6 +1,6 @@
 """The timer table of the state machines."""
 
-from strandline_broker.machine import TimerTable
+from strandline_broker.timer_table import TimerTable
 
 
 def test_later_deadlines_are_noted_and_earlier_ones_announced() -> None:

@@ -15,8 +15,9 @@ from typing import Any
 from strandline_broker.api.authorization import READ_GROUP, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.transactions import add_announced_partitions, error_for_version
-from strandline_broker.machine import ProducerEpoch, TxnPartition
+from strandline_broker.machine import ProducerEpoch
 from strandline_broker.txn.shard import error_only
+from strandline_broker.txn_partition import TxnPartition
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode, KafkaError

@@ -26,8 +26,9 @@ from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.groups import has_partition
 from strandline_broker.api.topics import is_internal
 from strandline_broker.api.transactions import add_announced_partitions, error_for_version, partition_named
-from strandline_broker.machine import ProducerEpoch, TxnPartition
+from strandline_broker.machine import ProducerEpoch
 from strandline_broker.txn.shard import error_only
+from strandline_broker.txn_partition import TxnPartition
 from strandline_cluster.settings.mirroring import is_following
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode, KafkaError

@@ -15,7 +15,7 @@ from typing import Any
 from strandline_broker.api.answer_rows import encode_limited_rows
 from strandline_broker.api.authorization import DESCRIBE_TOPIC, DESCRIBE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.machine import TxnPartition
+from strandline_broker.txn_partition import TxnPartition
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode, KafkaError
 

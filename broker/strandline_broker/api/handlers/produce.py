@@ -71,12 +71,12 @@ from strandline_broker.log.batches.validate import (
     validate_records,
 )
 from strandline_broker.log.producers import IS_OPEN
-from strandline_broker.machine import TxnPartition
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.turns import LONE_TURN_S
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.replica.partition import AppendWaiter
+from strandline_broker.txn_partition import TxnPartition
 from strandline_cluster.access.quotas import Limit
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.batch import (

@@ -26,7 +26,8 @@ from strandline_broker.coordinator.tickets import AwaitedTicket
 from strandline_broker.group import requests
 from strandline_broker.group.requests import CommitRequest, PartitionCommit, TopicCommit
 from strandline_broker.log.producers import IS_OPEN, Verification
-from strandline_broker.machine import ProducerEpoch, TxnPartition
+from strandline_broker.machine import ProducerEpoch
+from strandline_broker.txn_partition import TxnPartition
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode, KafkaError

@@ -16,9 +16,10 @@ from strandline_broker.api.handlers.api_versions import features
 from strandline_broker.coordinator.additions import SharedAdditions
 from strandline_broker.coordinator.commit_pause import CommitPause
 from strandline_broker.coordinator.transactions import TransactionCoordinator
-from strandline_broker.machine import Effects, Ticket, TxnPartition
+from strandline_broker.machine import Effects, Ticket
 from strandline_broker.replica.partition import Marker
 from strandline_broker.txn.shard import TransactionShard
+from strandline_broker.txn_partition import TxnPartition
 from strandline_cluster.model import LEASE
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode

@@ -6,12 +6,12 @@ import pytest
 
 from strandline_broker.backup.cuts.lags import Start, find_splits
 from strandline_broker.changed_groups import SPARE_GROUPS, ChangedGroups
-from strandline_broker.machine import TxnPartition
 from strandline_broker.txn.config import TransactionConfig
 from strandline_broker.txn.records import decode_value, encode_key, encode_value
 from strandline_broker.txn.shard import TransactionShard
 from strandline_broker.txn.transaction import Transaction, TransactionState
 from strandline_broker.txn.written_topics import MAX_TOPICS, WrittenTopics
+from strandline_broker.txn_partition import TxnPartition
 from strandline_tiered.formats.keys import PointName
 
 ORDERS, OTHER = UUID(int=1), UUID(int=2)

@@ -14,9 +14,10 @@ from strandline_broker.coordinator.markers import Job, MarkerSender
 from strandline_broker.coordinator.purged import PurgedPartitions
 from strandline_broker.coordinator.transaction_gate import CoordinatorGate
 from strandline_broker.coordinator.transactions import TransactionCoordinator
-from strandline_broker.machine import Decision, ProducerEpoch, Ticket, TxnPartition
+from strandline_broker.machine import Decision, ProducerEpoch, Ticket
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.partition import Marker
+from strandline_broker.txn_partition import TxnPartition
 from strandline_cluster.model import LEASE, PARTITION_SET, PartitionSet
 from strandline_cluster.views.cache import ClusterCache
 from strandline_cluster.views.view import ClusterView

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strandline_broker.machine import TxnPartition
 from strandline_broker.txn import records
 from strandline_broker.txn.records import decode_key, decode_value, encode_key, encode_value
 from strandline_broker.txn.transaction import ProducerEpoch, Transaction, TransactionState
+from strandline_broker.txn_partition import TxnPartition
 from strandline_protocol.errors import DecodeError, EncodeError
 
 _KAFKA = {

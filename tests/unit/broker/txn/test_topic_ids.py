@@ -4,9 +4,9 @@ from uuid import UUID
 
 import pytest
 
-from strandline_broker.machine import TxnPartition
 from strandline_broker.txn import records
 from strandline_broker.txn.transaction import Transaction, TransactionState
+from strandline_broker.txn_partition import TxnPartition
 
 PARTITIONS = frozenset(
     {TxnPartition("t", 0, UUID(int=1)), TxnPartition("t", 0, UUID(int=2)), TxnPartition("u", 3)}
