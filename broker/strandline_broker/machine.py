@@ -44,7 +44,7 @@ type TimerKey = tuple[str, ...]
 #: A timer and its new deadline in milliseconds, or None to cancel the timer.
 type TimerUpdate = tuple[TimerKey, int | None]
 #: The timer of a shard's *sweep*, which periodically deletes what has expired. Its `now_ms` is `Clock.earliest_ms`, which
-#: can be before the deadline. This timer is therefore due whenever the runtime fires it, and is never postponed lazily.
+#: can be before the deadline. This timer is therefore due whenever the runtime fires it, and is not in a `TimerTable`.
 EXPIRY: TimerKey = ("expiry",)
 
 

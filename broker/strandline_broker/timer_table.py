@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from strandline_broker.machine import EXPIRY, TimerKey, TimerUpdate
+from strandline_broker.machine import TimerKey, TimerUpdate
 
 
 @dataclass(slots=True)
@@ -43,7 +43,7 @@ class TimerTable:
     def arm(self, key: TimerKey, deadline_ms: int) -> TimerUpdate | None:
         """Set or move a timer. Return an update only if the timer is new, or if the runtime would fire it too late."""
         timer = self._timers.get(key)
-        if timer is not None and timer.fires_at_ms <= deadline_ms and key != EXPIRY:
+        if timer is not None and timer.fires_at_ms <= deadline_ms:
             timer.deadline_ms = deadline_ms
             return None
         self._timers[key] = _Timer(deadline_ms, fires_at_ms=deadline_ms)
@@ -65,7 +65,7 @@ class TimerTable:
         timer = self._timers.get(key)
         if timer is None:
             return False, None
-        if now_ms < timer.deadline_ms and key != EXPIRY:
+        if now_ms < timer.deadline_ms:
             timer.fires_at_ms = timer.deadline_ms
             return False, (key, timer.deadline_ms)
         del self._timers[key]

@@ -17,7 +17,6 @@ from strandline_broker.server.broker import Broker
 from strandline_broker.server.clocks import watch
 from strandline_broker.server.clocks.watch import ClockWatch
 from strandline_broker.tiering.retention import TieredRetention
-from strandline_broker.timer_table import TimerTable
 from strandline_operator.controller import decisions
 from strandline_operator.controller.runtime.checked_clock import CheckedClock
 from strandline_operator.controller.runtime.loop import Controller
@@ -109,7 +108,7 @@ MUTANTS = {
     "sweep waits for a wrong deadline": (
         START_AHEAD,
         "never.*offsets",
-        (TimerTable, "fire", " and key != EXPIRY", ""),
+        (CoordinatorRuntime, "_on_timer", "if now_ms == 0", "if now_ms < deadline_ms"),
     ),
     "unchecked operator": (OPERATOR_AHEAD, "early", (CheckedClock, "compare", "server_ms is None", "True")),
     "no pass after a jump": (

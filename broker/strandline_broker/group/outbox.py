@@ -23,7 +23,7 @@ from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.progress import ID_SUFFIX_LENGTH
 from strandline_broker.group.rebalances import MAX_TEXT_LENGTH, Cause, Trigger
 from strandline_broker.group.records import OffsetKey, OffsetValue
-from strandline_broker.machine import Body, Effects, ProducerEpoch, Ticket, TimerKey
+from strandline_broker.machine import EXPIRY, Body, Effects, ProducerEpoch, Ticket, TimerKey
 from strandline_broker.timer_table import TimerTable
 from strandline_protocol.errors import ErrorCode
 
@@ -229,6 +229,10 @@ class Outbox:
     def arm(self, key: TimerKey, delay_ms: int) -> None:
         """Set the timer `key` to fire in `delay_ms`."""
         self._forward_timer_update(self._timers.arm(key, self.now_ms + delay_ms))
+
+    def schedule_sweep(self, delay_ms: int) -> None:
+        """Set the timer of the shard's next sweep."""
+        self.effects.timers.append((EXPIRY, self.now_ms + delay_ms))
 
     def cancel(self, key: TimerKey) -> None:
         """Cancel the timer `key`."""

@@ -231,7 +231,7 @@ class GroupShard:
                 )
             elif group.must_rebalance_on_load:
                 classic_protocol.prepare_rebalance(group, "the stored assignment is unfinished", out)
-        out.arm(EXPIRY, self.config.offsets_retention_check_interval_ms)
+        out.schedule_sweep(self.config.offsets_retention_check_interval_ms)
         return self._finish(out)
 
     def unload(self) -> list[Ticket]:
@@ -868,14 +868,13 @@ class GroupShard:
     def on_timer(self, key: TimerKey, now_ms: int) -> Effects:
         """Handle a timer. Early and cancelled timers are ignored."""
         out = self._outbox(now_ms)
-        if not out.due(key):
-            return self._finish(out)
         if key == EXPIRY:
             self._sweep(out)
-        elif key == DELETED_TOPICS:
-            self._remove_offsets_of_deleted_topics(out)
-        else:
-            self._on_group_timer(key, out)
+        elif out.due(key):
+            if key == DELETED_TOPICS:
+                self._remove_offsets_of_deleted_topics(out)
+            else:
+                self._on_group_timer(key, out)
         return self._finish(out)
 
     def _on_group_timer(self, key: TimerKey, out: Outbox) -> None:
@@ -977,7 +976,7 @@ class GroupShard:
 
     def _arm_sweep(self, out: Outbox) -> None:
         """Schedule the next step at once, or the next sweep after the check interval if this sweep is finished."""
-        out.arm(EXPIRY, 0 if self._to_sweep else self.config.offsets_retention_check_interval_ms)
+        out.schedule_sweep(0 if self._to_sweep else self.config.offsets_retention_check_interval_ms)
 
     def _remove_offsets_of_deleted_topics(self, out: Outbox) -> None:
         """Write the next step of tombstones for the offsets of deleted topics, and move back those of undeleted ones."""

@@ -175,7 +175,7 @@ class TransactionShard:
                 # A clock that is ahead would abort at once. Flink would then lose the records of a completed checkpoint.
                 started_ms = now_ms if self._is_time_unconfirmed() else entry.current.started_ms
                 self._arm((_TIMEOUT, entry.transactional_id), started_ms + entry.current.timeout_ms, effects)
-        self._arm(EXPIRY, now_ms + self.config.expiry_check_interval_ms, effects)
+        effects.timers.append((EXPIRY, now_ms + self.config.expiry_check_interval_ms))
         return effects
 
     def unload(self) -> list[Ticket]:
@@ -438,12 +438,12 @@ class TransactionShard:
     def on_timer(self, key: TimerKey, now_ms: int) -> Effects:
         """Handle a timer. Early and cancelled timers are ignored."""
         effects = Effects()
+        if key == EXPIRY:
+            self._expire_idle_ids(now_ms, effects)
+            return effects
         is_due, timer_update = self._timers.fire(key, now_ms)
         self._add_timer_update(timer_update, effects)
         if not is_due:
-            return effects
-        if key == EXPIRY:
-            self._expire_idle_ids(now_ms, effects)
             return effects
         entry = self._entries.get(key[1])
         if entry is None or entry.pending is not None:
@@ -488,7 +488,7 @@ class TransactionShard:
             if entry.current.is_idle and entry.current.updated_ms <= idle_cutoff_ms:
                 self._append_transition(entry, None, effects)
         delay_ms = 0 if self._to_sweep else self.config.expiry_check_interval_ms
-        self._arm(EXPIRY, now_ms + delay_ms, effects)
+        effects.timers.append((EXPIRY, now_ms + delay_ms))
 
     def expire_superseded(self, ticket: Ticket, superseded: Iterable[NumberedId], now_ms: int) -> Effects:
         """Delete those of the ids that are unchanged, and that have been idle for `early_expiration_ms`.
