@@ -41,6 +41,7 @@ from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.stores.kubernetes_store import KubernetesStore
 from strandline_cluster.stores.store import AlreadyExists, Unavailable
 from strandline_cluster.views.cache import Change
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 
 MAX_CHANGED_SHARE = 0.15
@@ -78,7 +79,7 @@ class Run:
             CLUSTER_NAME,
             monotonic=time.monotonic,
             now_ms=lambda: time.time_ns() // 1_000_000,
-            notify=lambda _: None,
+            hooks=Hooks(notify=lambda _: None),
         )
         self._phase_limit_s = limits.phase_s
         self._deadline = time.monotonic() + limits.total_s

@@ -6,6 +6,7 @@ them. `RESTORE_DELAY_S` makes a restore take that much longer, as a large bucket
 
 import asyncio
 import sys
+from dataclasses import replace
 from functools import partial
 
 from strandline_backup.restore.runner import run_restore
@@ -23,7 +24,9 @@ def build_with_metrics(port, cluster, environment):
     metrics.leader.set(1)
     metrics.add_cluster(NAMESPACE, cluster)
     environment = environment._replace(
-        on_pass=partial(metrics.record_pass, NAMESPACE, cluster, CONTROLLER_LOOP),
+        hooks=replace(
+            environment.hooks, on_pass=partial(metrics.record_pass, NAMESPACE, cluster, CONTROLLER_LOOP)
+        ),
         on_users=partial(metrics.track_users, NAMESPACE, cluster),
     )
     controller, tasks = build_controllers(cluster, environment)

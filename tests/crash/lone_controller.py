@@ -10,6 +10,7 @@ import time
 
 from strandline_cli.store.layout import CLUSTER_NAME
 from strandline_cluster.stores.sqlite_store import SqliteStore
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 
 
@@ -22,8 +23,10 @@ async def control(store_file: str) -> None:
             CLUSTER_NAME,
             monotonic=time.monotonic,
             now_ms=lambda: time.time_ns() // 1_000_000,
-            notify=lambda notice: logging.getLogger(__name__).warning(
-                "%s: %s", notice.reason, notice.message
+            hooks=Hooks(
+                notify=lambda notice: logging.getLogger(__name__).warning(
+                    "%s: %s", notice.reason, notice.message
+                )
             ),
         ).run()
     finally:

@@ -34,6 +34,7 @@ from strandline_cluster.partitions.demotions import demoted_id, last_demotion
 from strandline_cluster.stores.store import Unavailable
 from strandline_operator.controller.brokers.scaling import broker_count, may_remove, member_count
 from strandline_operator.controller.runtime.checked_clock import CheckedClock
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.controller.users.controller import UserController
 from strandline_operator.kubernetes.client import KubernetesClient
@@ -102,16 +103,18 @@ class ControllerHost:
             cluster.name,
             monotonic=clock.monotonic,
             now_ms=clock.now_ms,
-            notify=lambda notice: cluster.journal.count("notices"),
+            hooks=Hooks(
+                notify=lambda notice: cluster.journal.count("notices"),
+                on_pass=lambda duration_s, failed: self._check_decisions(),
+                has_volumes=cluster.has_volumes,
+                probe=self._probe,
+                **tenancy,
+            ),
             rng=random.Random(self.rng.random()),
             placement_wait_s=3.0,
             check_interval_s=1.0,
-            on_pass=lambda duration_s, failed: self._check_decisions(),
-            has_volumes=cluster.has_volumes,
-            probe=self._probe,
             clock=CheckedClock(clock.now_ms, clock.monotonic, cluster.clock.now_ms),
             address_wait_s=cluster.address_wait_s,
-            **tenancy,
         )
         if users is not None:
             process.spawn(users.run(), "users")

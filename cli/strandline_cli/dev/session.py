@@ -75,6 +75,7 @@ from strandline_cluster.views.view import ClusterView
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.brokers.scaling import broker_count, may_remove
 from strandline_operator.controller.losses import ambiguous_settings
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.controller.runtime.manager import Environment, build_controllers
 from strandline_operator.controller.runtime.objects import run_objects
@@ -141,14 +142,12 @@ class DevSession:
         )
         environment = Environment(
             self.store,
-            self._notify,
+            Hooks(notify=self._notify, open_store=self.store.in_namespace, has_volumes=self._has_volumes),
             FolderPasswords(options.data_dir.users_dir),
             lambda cluster: login_connection(options.listeners, protocols, cluster.replicas),
             lambda lease: http_endpoint(lease, INTERNAL_LISTENER),
             auto_create_topics=True,
             poll_interval_s=TIERS_INTERVAL_S,
-            open_store=self.store.in_namespace,
-            has_volumes=self._has_volumes,
             is_bucket_empty=is_empty_directory(options.bucket),
         )
         self.controller, self._controller_tasks = build_controllers(options.cluster, environment)

@@ -33,6 +33,7 @@ from strandline_cluster.model import CLUSTER, NO_LEADER, BrokerPhase, new_object
 from strandline_cluster.reports.wording import first_names
 from strandline_cluster.stores.store import ClusterStore
 from strandline_cluster.views.view import ClusterView
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.manager import Environment, build_controllers
 
 _BROKER_ID: Final = 0
@@ -124,7 +125,7 @@ async def running_broker(
     await store.create(CLUSTER, new_object(CLUSTER, CLUSTER_NAME, _CLUSTER_SPEC))
     environment = Environment(
         store,
-        notify=lambda _: None,
+        hooks=Hooks(notify=lambda _: None),
         passwords=FolderPasswords(layout.users_dir),
         connection=lambda _: None,
         http_endpoint=lambda _: None,

@@ -38,6 +38,7 @@ from strandline_operator.clusters.rolling import Turns
 from strandline_operator.clusters.volumes import has_claims
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.runtime.checked_clock import CheckedClock
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.lease_monitor import Observation
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.controller.runtime.manager import Environment, build_controllers, machine_time_ms
@@ -343,7 +344,13 @@ class ClusterOperation:
 
         environment = Environment(
             KubernetesStore(self._api, self._namespace),
-            notify,
+            Hooks(
+                notify=notify,
+                open_store=partial(KubernetesStore, self._api),
+                dismiss=lambda namespace: self._enqueue_orphans(namespace, self._namespace, self._name),
+                on_pass=partial(record_pass, CONTROLLER_LOOP),
+                has_volumes=partial(has_claims, KubernetesClient(self._api), self._namespace, self._name),
+            ),
             SecretPasswords(KubernetesClient(self._api)),
             login_connection,
             lambda lease: resources.pods.http_endpoint(lease),  # noqa: PLW0108 - `resources` needs the controller first
@@ -351,14 +358,10 @@ class ClusterOperation:
             # etcd that all teams share.
             auto_create_topics=False,
             monotonic=time.monotonic,
-            open_store=partial(KubernetesStore, self._api),
-            dismiss=lambda namespace: self._enqueue_orphans(namespace, self._namespace, self._name),
             observed=observed,
             address_wait_s=self._settings.address_wait_s,
             clock=self._clock,
-            on_pass=partial(record_pass, CONTROLLER_LOOP),
             on_users=partial(self._metrics.track_users, self._namespace, self._name),
-            has_volumes=partial(has_claims, KubernetesClient(self._api), self._namespace, self._name),
         )
         controller, tasks = build_controllers(self._name, environment)
         self._metrics.track_brokers(self._namespace, self._name, controller)

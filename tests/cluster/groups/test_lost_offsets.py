@@ -14,6 +14,7 @@ from strandline_broker.backup import offset_snapshots
 from strandline_broker.tiering import removals
 from strandline_cluster.model import PARTITION_SET
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode
@@ -79,7 +80,7 @@ def test_only_a_snapshot_of_lost_commits_is_kept_and_reported(tmp_path, monkeypa
     monkeypatch.setattr(
         in_process,
         "Controller",
-        lambda *args, **parts: Controller(*args, **parts | {"notify": notices.append}),
+        lambda *args, **parts: Controller(*args, **parts | {"hooks": Hooks(notices.append)}),
     )
     monkeypatch.setattr(offset_snapshots, "COLLECT_EVERY", 1)
     run_on_virtual_time(scenario())

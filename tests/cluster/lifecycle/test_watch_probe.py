@@ -31,6 +31,7 @@ from strandline_cluster.stores.store import Gone, Unavailable
 from strandline_cluster.views.cache import LARGE_SLICE_COUNT
 from strandline_cluster.views.view import ClusterView
 from strandline_cluster.views.watch_probe import ANNOTATION_WATCH_PROBE
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.controller.runtime.probe_writer import write_probes
 from strandline_operator.controller.world import ANNOTATION_PAUSED
@@ -120,7 +121,7 @@ def test_the_controller_saves_brokers_their_lists_of_partition_sets_and_no_other
             "dev",
             monotonic=now,
             now_ms=fleet.now_ms,
-            notify=lambda _: None,
+            hooks=Hooks(notify=lambda _: None),
             rng=random.Random(0),
         )
         fleet.start(controller.run())

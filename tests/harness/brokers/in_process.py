@@ -23,6 +23,7 @@ from strandline_broker.server.broker import Broker
 from strandline_cluster.model import CLUSTER, TOPIC, new_object
 from strandline_cluster.settings.cluster_settings import OFFSETS_PARTITIONS, TRANSACTIONS_PARTITIONS
 from strandline_cluster.stores.store import AlreadyExists, ClusterStore
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_tiered.stores.object_store import ObjectStore
 
@@ -88,7 +89,7 @@ class Cluster:
             "test",
             monotonic=machines.clock.monotonic,
             now_ms=machines.clock.now_ms,
-            notify=lambda notice: None,
+            hooks=Hooks(notify=lambda notice: None),
             rng=random.Random(0),
             placement_wait_s=0.05,
         )

@@ -21,6 +21,7 @@ from strandline_broker.problems import Kind
 from strandline_cluster.model import CLUSTER, TOPIC
 from strandline_cluster.settings.retention_grace import PERIOD_FIELD, RecordedPeriod
 from strandline_operator.controller.runtime.checked_clock import CheckedClock
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.batch import Record, build_batch
@@ -260,7 +261,7 @@ class Operator:
             "test",
             monotonic=own.monotonic,
             now_ms=own.now_ms,
-            notify=lambda notice: None,
+            hooks=Hooks(notify=lambda notice: None),
             rng=random.Random(0),
             clock=CheckedClock(own.now_ms, own.monotonic, self.clocks["server"].now_ms),
         )

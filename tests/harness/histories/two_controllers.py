@@ -38,6 +38,7 @@ from strandline_cluster.stores.sqlite_store import SqliteStore
 from strandline_cluster.stores.store import Conflict, NotFound, Operation, Subresource, Test
 from strandline_operator.controller.brokers import rebalances, scaling
 from strandline_operator.controller.runtime import loop
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 
 BROKERS = 4
@@ -103,7 +104,7 @@ class Fleet:
                 "demo",
                 monotonic=lambda: self.now,
                 now_ms=lambda: 1_700_000_000_000 + int(asyncio.get_running_loop().time() * 1000),
-                notify=lambda _: None,
+                hooks=Hooks(notify=lambda _: None),
                 rng=random.Random(seed + index),
                 placement_wait_s=0.1,
                 check_interval_s=0.0,  # compare every incremental decision with a full one

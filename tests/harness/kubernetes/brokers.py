@@ -12,6 +12,7 @@ from pathlib import Path
 
 from strandline_cluster.stores.kubernetes_store import KubernetesStore
 from strandline_cluster.views.view import ClusterView
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 
 
@@ -72,7 +73,7 @@ async def controlled(store: KubernetesStore, cluster: str = "dev") -> AsyncItera
         cluster,
         monotonic=time.monotonic,
         now_ms=lambda: time.time_ns() // 1_000_000,
-        notify=lambda notice: None,
+        hooks=Hooks(notify=lambda notice: None),
     )
     task = asyncio.create_task(controller.run())
     try:

@@ -23,6 +23,7 @@ from strandline_cluster.model import (
     Recovery,
 )
 from strandline_cluster.stores.patches import swap_annotation
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 
 STAMPS_ADVANCE_S = 2.0
@@ -97,10 +98,9 @@ class Site:
             "test",
             monotonic=clock.monotonic,
             now_ms=clock.now_ms,
-            notify=lambda notice: None,
+            hooks=Hooks(notify=lambda notice: None, has_volumes=find_volumes),
             rng=random.Random(0),
             placement_wait_s=1.0,
-            has_volumes=find_volumes,
         )
         await self.made.start_controller(3)
 

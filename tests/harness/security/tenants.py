@@ -22,6 +22,7 @@ from strandline_cluster.access.user_credentials import entries_of, read_credenti
 from strandline_cluster.model import CLUSTER, NAMESPACE, TOPIC, USER, new_object
 from strandline_cluster.stores.store import NotFound, Unavailable
 from strandline_cluster.validation.manifests import validate
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.controller.users.controller import Connection, UserController
 from strandline_operator.controller.users.outsiders import reject_outsiders
@@ -125,12 +126,11 @@ class Site(in_process.Cluster):
             store,
             "test",
             monotonic=clock.monotonic,
-            notify=self.notices.append,
+            hooks=Hooks(notify=self.notices.append, confine=users.confine, open_store=common["open_store"]),
             rng=random.Random(0),
             placement_wait_s=0.05,
             check_interval_s=0.0,
-            confine=users.confine,
-            **common,
+            now_ms=clock.now_ms,
         )
         self._task = asyncio.gather(self.controller.run(), users.run())
 

@@ -30,7 +30,7 @@ import dataclasses
 import logging
 import random
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -56,7 +56,7 @@ from strandline_cluster.settings import cluster_settings
 from strandline_cluster.stores.store import ClusterStore, NotFound, StoreError
 from strandline_cluster.views.cache import Change
 from strandline_cluster.views.view import CONTROLLER_KINDS, ClusterView
-from strandline_operator.controller.actions import Action, Notice, Priority
+from strandline_operator.controller.actions import Action, Priority
 from strandline_operator.controller.brokers.demotion import Demoter, has_cut_link
 from strandline_operator.controller.brokers.elections import (
     ELECTION_BATCH_SIZE,
@@ -68,8 +68,8 @@ from strandline_operator.controller.brokers.liveness import LivenessTracker
 from strandline_operator.controller.brokers.new_addresses import NewAddresses
 from strandline_operator.controller.brokers.rebalances import make_plan
 from strandline_operator.controller.decisions import Decision, DecisionCache, decide
-from strandline_operator.controller.runtime.broker_probe import Probe
 from strandline_operator.controller.runtime.checked_clock import CheckedClock
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.lease_monitor import LeaseMonitor, Observation
 from strandline_operator.controller.runtime.probe_writer import write_probes
 from strandline_operator.controller.runtime.relists import Relists
@@ -161,18 +161,11 @@ class Controller:
     `monotonic` times Leases and the queue. `now_ms` is the wall clock for timestamps and grace periods.
     `clock` replaces it with a clock that is checked against the API server.
 
-    `notify` must not block. `observed` is what this process saw of the Leases as a standby. `on_pass` receives the
-    duration of each pass and whether it failed. `auto_create_topics` is the default for a new cluster. Every
-    `check_interval_s`, an incremental decision is compared with a full one.
+    `observed` is what this process saw of the Leases as a standby. `auto_create_topics` is the default for a new
+    cluster. Every `check_interval_s`, an incremental decision is compared with a full one.
 
-    `open_store` gives access to a tenant's namespace, and `dismiss` is called with a namespace that is no longer a
-    tenant. `confine` receives the limits of the tenants' Users in every pass.
-
-    `has_volumes` reports whether brokers' volumes exist. It is called only before the ClusterState is created.
     With `is_bucket_empty`, a new Cluster does not search its bucket for a predecessor.
     With `has_users`, a hold does not end by itself before `reports.set_user_differences` is called.
-
-    `probe` checks a broker whose Lease is overdue. Without it, every broker with an expired Lease counts as dead.
     `address_wait_s` is how long clients may resolve a restarted broker's name to an old address.
     """
 
@@ -183,20 +176,14 @@ class Controller:
         *,
         monotonic: Callable[[], float],
         now_ms: Callable[[], int],
-        notify: Callable[[Notice], None],
+        hooks: Hooks,
         observed: Observation | None = None,
-        on_pass: Callable[[float, bool], None] = lambda duration_s, failed: None,
         rng: random.Random | None = None,
         placement_wait_s: float = PLACEMENT_WAIT_S,
         auto_create_topics: bool = True,
         check_interval_s: float = 300.0,
-        open_store: Callable[[str], ClusterStore] | None = None,
-        dismiss: Callable[[str], None] = lambda _: None,
-        confine: Callable[[Mapping[str, tenancy.Confinement]], None] = lambda _: None,
-        has_volumes: Callable[[], Awaitable[bool]] | None = None,
         is_bucket_empty: bool = False,
         has_users: bool = False,
-        probe: Probe | None = None,
         address_wait_s: float = 0.0,
         clock: CheckedClock | None = None,
     ) -> None:
@@ -206,7 +193,7 @@ class Controller:
         self._store = store
         self._monotonic = monotonic
         self._clock = clock or CheckedClock(now_ms, monotonic, lambda: None)
-        self._on_pass = on_pass
+        self._hooks = hooks
         self._placement_wait_s = placement_wait_s
         self._auto_create_topics = auto_create_topics
         self._check_interval_s = check_interval_s
@@ -218,19 +205,20 @@ class Controller:
         rng = rng or random.SystemRandom()
         self._queue = WorkQueue(monotonic, rng, priority_of=_priority_of, first_retry_s=MIN_RETRY_S)
         self._plans = WorkQueue(monotonic, rng)
-        self._confine = confine
-        self._has_volumes = has_volumes
         self._is_bucket_empty = is_bucket_empty
         self._has_users = has_users
-        self._dismiss = dismiss
-        self._tenants = TenantWatches(store, open_store, rng, on_topic=self.view.relay, wake=self._enqueue)
+        self._tenants = TenantWatches(
+            store, hooks.open_store, rng, on_topic=self.view.relay, wake=self._enqueue
+        )
         self._relists = Relists(self.view, self._tenants)
         self.tenant_statuses: list[dict[str, Any]] = []
         """The usage and limits of each tenant as of the last pass, in the form of `Cluster.status.tenants`."""
         self._writer = Writer(
-            store, self.view, notify, lambda: self._queue.is_ready(_ELECT), self._tenants.store_of
+            store, self.view, hooks.notify, lambda: self._queue.is_ready(_ELECT), self._tenants.store_of
         )
-        self._leases = LeaseMonitor(self.view, monotonic, lambda: self._enqueue(_ELECT), observed, probe)
+        self._leases = LeaseMonitor(
+            self.view, monotonic, lambda: self._enqueue(_ELECT), observed, hooks.probe
+        )
         self._balance = LeaderBalance()
         self._demoter = Demoter()
         self._addresses = NewAddresses(address_wait_s)
@@ -412,7 +400,7 @@ class Controller:
         if old is not None:
             former_tenants = tenancy.recorded_tenants(old).keys() - tenancy.recorded_tenants(new).keys()
             for namespace in former_tenants:
-                self._dismiss(namespace)
+                self._hooks.dismiss(namespace)
 
     async def _run_passes(self) -> None:
         await self._leases.wait_fresh()
@@ -432,7 +420,7 @@ class Controller:
             except Exception:
                 applied.clean, applied.failed = False, True
                 logger.exception("a pass of the controller failed; retrying")
-            self._on_pass(self._monotonic() - started_at, applied.failed)
+            self._hooks.on_pass(self._monotonic() - started_at, applied.failed)
             self._queue.finish(_PASS, Result(retry=not applied.clean))
             self._note_store_problems(applied)
             if not applied.clean:
@@ -497,9 +485,7 @@ class Controller:
     async def _observe_after_lists(self) -> World:
         """Return the world, after listing the objects whose watches may lag because of a recovery or a restore."""
         await self._follow_recovery()
-        has_volumes = False
-        if self.view.state is None and self._has_volumes is not None:
-            has_volumes = await self._has_volumes()
+        has_volumes = self.view.state is None and await self._hooks.has_volumes()
         await self._update_inventory()
         has_listed = await self._relists.list_after_restore()
         if has_listed:
@@ -652,7 +638,7 @@ class Controller:
                 break
             await self._update_inventory()  # This removes the Topics of former tenants.
             world = self._observe()
-        self._confine(confinements(world))
+        self._hooks.confine(confinements(world))
         self.tenant_statuses = tenant_statuses(world)
         return world
 

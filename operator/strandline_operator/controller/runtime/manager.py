@@ -7,17 +7,18 @@ brokers over HTTP.
 
 import random
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from strandline_cluster.model import BrokerLease, Cluster, Endpoint
 from strandline_cluster.stores.store import ClusterStore
-from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.runtime import tier_poller
 from strandline_operator.controller.runtime.broker_http import BrokerHttp
 from strandline_operator.controller.runtime.broker_probe import http_probe
 from strandline_operator.controller.runtime.checked_clock import CheckedClock
 from strandline_operator.controller.runtime.health_poller import HealthPoller
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.lease_monitor import Observation
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.controller.runtime.record_checks import RecordChecker
@@ -32,8 +33,8 @@ class Environment(NamedTuple):
 
     # The objects in the Cluster's namespace.
     store: ClusterStore
-    # Publishes an Event. It must not block.
-    notify: Callable[[Notice], None]
+    # `build_controllers` adds `confine` and `probe`.
+    hooks: Hooks
     # Gives access to the passwords of Users.
     passwords: Passwords
     # Returns how a User's clients connect to the Cluster.
@@ -45,18 +46,10 @@ class Environment(NamedTuple):
     monotonic: Callable[[], float] = time.monotonic
     # The time between two polls of the topics' sizes.
     poll_interval_s: float = tier_poller.INTERVAL_S
-    # Returns the store of a tenant, which is another namespace that may declare Topics and Users.
-    open_store: Callable[[str], ClusterStore] | None = None
-    # Called with a namespace that is no longer a tenant.
-    dismiss: Callable[[str], None] = lambda _: None
     # What this process saw of the brokers' Leases while it was a standby.
     observed: Observation | None = None
-    # Receives the duration of each pass of the controller, and whether the pass failed.
-    on_pass: Callable[[float, bool], None] = lambda _duration_s, _failed: None
     # Receives the controller of Users as soon as it is built.
     on_users: Callable[[UserController], None] = lambda _: None
-    # Reports whether brokers' volumes exist, which tells a new cluster from one whose store was lost.
-    has_volumes: Callable[[], Awaitable[bool]] | None = None
     # Whether the bucket is known to have nothing to restore. The operator reads no bucket, so it never knows.
     is_bucket_empty: bool = False
     # How long clients may resolve a restarted broker's name to an old address. It is 0 if addresses never change.
@@ -77,9 +70,9 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
         env.connection,
         now_ms=now_ms,
         rng=rng,
-        open_store=env.open_store,
-        dismiss=env.dismiss,
-        notify=env.notify,
+        open_store=env.hooks.open_store,
+        dismiss=env.hooks.dismiss,
+        notify=env.hooks.notify,
     )
     env.on_users(users)
     controller = Controller(
@@ -87,19 +80,13 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
         cluster,
         monotonic=env.monotonic,
         now_ms=now_ms,
-        notify=env.notify,
+        hooks=replace(env.hooks, confine=users.confine, probe=http_probe(env.http_endpoint)),
         auto_create_topics=env.auto_create_topics,
         observed=env.observed,
-        on_pass=env.on_pass,
-        open_store=env.open_store,
-        dismiss=env.dismiss,
-        confine=users.confine,
-        has_volumes=env.has_volumes,
         is_bucket_empty=env.is_bucket_empty,
         has_users=True,
         address_wait_s=env.address_wait_s,
         clock=env.clock,
-        probe=http_probe(env.http_endpoint),
     )
     users.follow_recoveries(controller.view, controller.reports.set_user_differences)
     users.report_administrator = controller.reports.set_administrator_problem

@@ -15,6 +15,7 @@ from strandline_cluster.stores.kubernetes_api import KubernetesApi
 from strandline_cluster.stores.sqlite_store import SqliteStore
 from strandline_operator.clusters.resources import ResourceLoop
 from strandline_operator.controller.actions import Notice
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.config_maps import mounted_config
@@ -36,7 +37,7 @@ class Bench:
             "demo",
             monotonic=lambda: self.now,
             now_ms=lambda: 1_700_000_000_000,
-            notify=self.notices.append,
+            hooks=Hooks(notify=self.notices.append),
             rng=random.Random(7),
         )
         self.loop = ResourceLoop(

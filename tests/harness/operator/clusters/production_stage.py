@@ -42,6 +42,7 @@ from strandline_cluster.model import (
 from strandline_operator.clusters.resources import ResourceLoop
 from strandline_operator.clusters.rolling import Turns
 from strandline_operator.controller.runtime.health_poller import HealthPoller
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.kubernetes.client import KubernetesClient
 
@@ -139,7 +140,7 @@ class ProductionStage:
             NAME,
             monotonic=self.loop.time,
             now_ms=self.now_ms,
-            notify=lambda notice: None,
+            hooks=Hooks(notify=lambda notice: None),
             rng=rng,
             address_wait_s=self.settings.address_wait_s,
         )

@@ -43,6 +43,7 @@ from strandline_cluster.stores.store import StoreError
 from strandline_operator.clusters.resources import ResourceLoop
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.brokers.scaling import may_remove
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.kubernetes.client import KubernetesClient
 
@@ -94,7 +95,7 @@ class Stage:
             "demo",
             monotonic=self.loop.time,
             now_ms=self.now_ms,
-            notify=self.notices.append,
+            hooks=Hooks(notify=self.notices.append),
             rng=rng,
         )
         client = KubernetesClient(cast(KubernetesApi, self.api))

@@ -32,6 +32,7 @@ from strandline_cluster.model import (
 from strandline_cluster.stores.patches import annotate_state, swap_annotation
 from strandline_cluster.stores.sqlite_store import SqliteStore
 from strandline_cluster.stores.store import NotFound
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.manager import Environment, build_controllers
 from strandline_operator.controller.users.outsiders import reject_outsiders
 
@@ -76,13 +77,12 @@ class Bench:
         self.apps = self.store.in_namespace("apps")
         self._environment = Environment(
             self.store,
-            lambda _: None,
+            Hooks(notify=lambda _: None, open_store=self.store.in_namespace),
             FolderPasswords(directory),
             lambda _: None,
             lambda _: None,
             auto_create_topics=False,
             monotonic=asyncio.get_running_loop().time,
-            open_store=self.store.in_namespace,
         )
         self._tasks = []
 

@@ -33,6 +33,7 @@ from strandline_cluster.stores.store import Invalid
 from strandline_cluster.views.view import ClusterView
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.brokers.elections import PREFERRED_BATCH_SIZE
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.controller.status.conditions import Problem
 
@@ -54,7 +55,7 @@ class Bench:
             "demo",
             monotonic=lambda: self.now,
             now_ms=lambda: 1_700_000_000_000 + round(self.now * 1000),
-            notify=self.notices.append,
+            hooks=Hooks(notify=self.notices.append),
             rng=random.Random(7),
         )
 
@@ -276,7 +277,7 @@ async def test_two_controllers_at_once_make_one_topic() -> None:
             "demo",
             monotonic=lambda: b.now,
             now_ms=lambda: 1_700_000_000_000,
-            notify=b.notices.append,
+            hooks=Hooks(notify=b.notices.append),
         )
         task = asyncio.create_task(second.run())
         await b.lease(0, "a")

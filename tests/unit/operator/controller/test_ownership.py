@@ -24,6 +24,7 @@ from strandline_cluster.model.declaration import ANNOTATION_DELETED_BY_CLIENT, A
 from strandline_cluster.stores.sqlite_store import SqliteStore
 from strandline_cluster.stores.store import Unavailable
 from strandline_cluster.validation.quantity import format_time
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.controller.runtime.record_checks import RecordChecker
 from strandline_operator.controller.world import ANNOTATION_UNDELETE
@@ -76,10 +77,12 @@ class Bench:
             "demo",
             monotonic=asyncio.get_running_loop().time,
             now_ms=self.now_ms,
-            notify=self.notices.append,
+            hooks=Hooks(
+                notify=self.notices.append,
+                open_store=lambda namespace: FaultyStore(self.store.in_namespace(namespace), self),
+            ),
             rng=random.Random(1),
             check_interval_s=0.0,
-            open_store=lambda namespace: FaultyStore(self.store.in_namespace(namespace), self),
         )
         checker = RecordChecker(controller, self._fetch, self.now_ms)
         self._tasks = [asyncio.create_task(controller.run()), asyncio.create_task(checker.run())]

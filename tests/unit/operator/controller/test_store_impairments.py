@@ -23,6 +23,7 @@ from strandline_cluster.model import (
 )
 from strandline_operator.controller.runtime import writer
 from strandline_operator.controller.runtime.broker_probe import is_holder_responding
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 
 BROKERS = (0, 1, 2)
@@ -45,10 +46,9 @@ class Stage:
             "demo",
             monotonic=loop.time,
             now_ms=lambda: round(loop.time() * 1000),
-            notify=Mock(),
+            hooks=Hooks(notify=Mock(), probe=self._probe),
             rng=random.Random(4),
             check_interval_s=1.0,
-            probe=self._probe,
         )
         self.tasks = {}
 

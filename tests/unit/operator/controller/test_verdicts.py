@@ -18,6 +18,7 @@ from tests.virtual.virtual_run import run_with_processes
 from strandline_broker.membership.lease_keeper import LeaseKeeper
 from strandline_cluster.model import CLUSTER, LEASE, BrokerLease, BrokerPhase, Object, new_object
 from strandline_cluster.stores.store import Label, Unavailable
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 
 DURATION_S = 10.0
@@ -71,7 +72,7 @@ class Stage:
             "demo",
             monotonic=loop.time,
             now_ms=lambda: round(loop.time() * 1000),
-            notify=lambda _: None,
+            hooks=Hooks(notify=lambda _: None),
             rng=random.Random(4),
         )
         self.brokers = brokers

@@ -28,6 +28,7 @@ from strandline_cluster.model import (
 from strandline_cluster.stores.sqlite_store import SqliteStore
 from strandline_cluster.stores.store import Unavailable
 from strandline_operator.controller.runtime import broker_probe
+from strandline_operator.controller.runtime.hooks import Hooks
 from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.settings import OperatorSettings
@@ -97,7 +98,9 @@ class Stage:
             self.tasks[broker_id] = asyncio.create_task(keeper.run())
         lock = OperatorLock(KubernetesClient(self.api), "default", "first", now)
         await lock.acquire()
-        controller = Controller(self.store, "demo", monotonic=now, now_ms=lambda: 0, notify=Mock())
+        controller = Controller(
+            self.store, "demo", monotonic=now, now_ms=lambda: 0, hooks=Hooks(notify=Mock())
+        )
         self.tasks["lock"] = asyncio.create_task(lock.hold())
         self.tasks["controller"] = asyncio.create_task(controller.run())
         self.tasks["second"] = asyncio.create_task(self._run_second(controller_delay_s))
