@@ -22,7 +22,9 @@ Source: Apache Kafka, `CompressionType`, `Lz4BlockInputStream`; snappy-java `Sna
 import struct
 import zlib
 from collections.abc import Callable, Iterator
+from compression import zstd
 from enum import IntEnum
+from functools import partial
 from typing import Final
 
 import cramjam
@@ -35,8 +37,8 @@ MAX_DECOMPRESSED_BYTES: Final = 256 << 20
 
 _GZIP_WBITS: Final = 31  # zlib's code for the gzip framing with the largest window
 _GZIP_MAGIC: Final = b"\x1f\x8b\x08"
-_GZIP_INPUT_BYTES: Final = 32 << 10
-"""The size of the pieces in which zlib gets its input. See `_decompress_gzip`."""
+_INPUT_BYTES: Final = 32 << 10
+"""The size of the pieces in which gzip and zstd get their input. See `_decompress_streams`."""
 
 # Xerial is the publisher of snappy-java. The header ends with the version and the oldest compatible version.
 _XERIAL_MAGIC: Final = b"\x82SNAPPY\x00"
@@ -58,7 +60,7 @@ _LZ4_BLOCK_BYTES: Final = 64 << 10
 _LZ4_STORED: Final = 0x80000000  # set in the size of a block that is not compressed
 
 _SCRATCH_BYTES: Final = 1 << 20
-"""The size of the reusable output buffers for LZ4 and zstd. Most batches fit, and so need no new buffer."""
+"""The size of the reusable output buffers for LZ4. Most batches fit, and so need no new buffer."""
 # A batch may have this many blocks, plus one for every `_LIMIT_BYTES_PER_BLOCK` of its size limit.
 _MIN_BLOCKS: Final = 16
 _LIMIT_BYTES_PER_BLOCK: Final = 256
@@ -88,7 +90,7 @@ def compress(kind: Compression, data: bytes) -> bytes:
         return _compress_snappy(data)
     if kind is Compression.LZ4:
         return _compress_lz4(data)
-    return bytes(cramjam.zstd.compress(data))
+    return zstd.compress(data)
 
 
 def decompress(
@@ -111,8 +113,8 @@ def decompress(
         if kind == Compression.LZ4:
             return _decompress_lz4(data, limit, strict=strict)
         if kind == Compression.ZSTD:
-            return _decompress_growing(cramjam.zstd.decompress_into, data, limit)
-    except (cramjam.DecompressionError, zlib.error, struct.error, IndexError) as error:
+            return _decompress_zstd(data, limit)
+    except (cramjam.DecompressionError, zlib.error, zstd.ZstdError, struct.error, IndexError) as error:
         raise DecodeError(f"cannot decompress {Compression(kind).name.lower()} records: {error}") from error
     raise DecodeError(f"unknown compression type {kind}")
 
@@ -129,26 +131,44 @@ def _block_allowance(limit: int) -> Iterator[int]:
 
 
 def _decompress_gzip(data: Buffer, limit: int) -> bytes:
+    def has_member_at(pos: int) -> bool:
+        return data[pos : pos + len(_GZIP_MAGIC)] == _GZIP_MAGIC
+
+    return _decompress_streams("gzip", partial(zlib.decompressobj, _GZIP_WBITS), has_member_at, data, limit)
+
+
+def _decompress_zstd(data: Buffer, limit: int) -> bytes:
+    return _decompress_streams("zstd", zstd.ZstdDecompressor, lambda pos: pos < len(data), data, limit)
+
+
+def _decompress_streams(
+    codec: str,
+    new_decompressor: Callable[[], zlib._Decompress | zstd.ZstdDecompressor],
+    has_stream_at: Callable[[int], bool],
+    data: Buffer,
+    limit: int,
+) -> bytes:
+    """Decompress consecutive streams, which gzip calls members and zstd calls frames."""
     parts: list[bytes] = []
     room = limit
     pos = 0
-    decompressor = zlib.decompressobj(_GZIP_WBITS)
+    decompressor = new_decompressor()
     for _ in _block_allowance(limit):
-        # At the end of each member, zlib copies all input that it has not used. With many small members, passing the whole
-        # rest each time would take quadratic time, so the input is passed in pieces.
-        piece = data[pos : pos + _GZIP_INPUT_BYTES]
+        # At the end of each stream, the decompressor copies all input that it has not used. With many small streams,
+        # passing the whole rest each time would take quadratic time, so the input is passed in pieces.
+        piece = data[pos : pos + _INPUT_BYTES]
         if not piece:
-            raise DecodeError("gzip records are truncated")
+            raise DecodeError(f"{codec} records are truncated")
         part = decompressor.decompress(piece, room + 1)  # the extra byte reveals that the limit is exceeded
         parts.append(part)
         room -= len(part)
         if room < 0:
-            raise TooLargeError(f"gzip records expand beyond {limit} bytes")
+            raise TooLargeError(f"{codec} records expand beyond {limit} bytes")
         pos += len(piece) - len(decompressor.unused_data)
         if decompressor.eof:
-            if data[pos : pos + len(_GZIP_MAGIC)] != _GZIP_MAGIC:
-                break  # no further member follows
-            decompressor = zlib.decompressobj(_GZIP_WBITS)
+            if not has_stream_at(pos):
+                break
+            decompressor = new_decompressor()
     return b"".join(parts)
 
 
@@ -225,7 +245,7 @@ def _decompress_lz4(data: Buffer, limit: int, *, strict: bool) -> Buffer:
         if strict:
             raise DecodeError("Java clients read only the first LZ4 frame; write one frame per batch")
         end = _lz4_frame_end(data, end, allowance)
-    return _decompress_growing(cramjam.lz4.decompress_into, data[:end], limit)
+    return _decompress_growing(data[:end], limit)
 
 
 def _lz4_frame_end(data: Buffer, pos: int, allowance: Iterator[int]) -> int:
@@ -251,8 +271,8 @@ def _lz4_frame_end(data: Buffer, pos: int, allowance: Iterator[int]) -> int:
     return pos
 
 
-def _decompress_growing(decompress_into: Callable[..., int], data: Buffer, limit: int) -> Buffer:
-    """Decompress into successively larger buffers, because LZ4 and zstd frames need not state their content size.
+def _decompress_growing(data: Buffer, limit: int) -> Buffer:
+    """Decompress into successively larger buffers, because LZ4 frames need not state their content size.
 
     The first try uses a scratch buffer. Whenever the output does not fit, decompression starts again with a buffer that
     is at least four times as large, up to `limit`.
@@ -264,7 +284,7 @@ def _decompress_growing(decompress_into: Callable[..., int], data: Buffer, limit
     try:
         target = scratch[:limit]
         while True:
-            written = _decompress_if_fits(decompress_into, data, target)
+            written = _decompress_if_fits(data, target)
             if written is not None:
                 break
             if len(target) >= limit:
@@ -278,10 +298,10 @@ def _decompress_growing(decompress_into: Callable[..., int], data: Buffer, limit
         _scratch_buffers.append(scratch)
 
 
-def _decompress_if_fits(decompress_into: Callable[..., int], data: Buffer, target: memoryview) -> int | None:
+def _decompress_if_fits(data: Buffer, target: memoryview) -> int | None:
     """Decompress into `target`. Return the number of bytes written, or None if `target` is too small."""
     try:
-        return decompress_into(data, target)
+        return cramjam.lz4.decompress_into(data, target)
     except cramjam.DecompressionError as error:
         # Only the message distinguishes a buffer that is too small from corrupt input.
         if "whole buffer" not in str(error):

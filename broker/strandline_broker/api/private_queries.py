@@ -2,7 +2,7 @@
 
 Kafka has no API for facts such as the number of records that a group has missed. A broker returns them as if they were
 read-only settings, so any admin client can request them. `_QUERIES` lists the keys that replace a resource's settings, and
-`_MEASUREMENTS` lists those that are returned beside the settings. Both tables are closed: a further query needs its own API.
+`_MEASUREMENTS` lists those that are returned beside the settings. A further query needs an API of its own.
 
 A share group's *dropped* records are those on which it gave up at the delivery limit.
 """
