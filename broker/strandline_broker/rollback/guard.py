@@ -76,7 +76,7 @@ class StoreGuard:
         self._broker_id = broker_id
         self._store = store
         self._view = view
-        self._stamp = stamp
+        self.stamp = stamp
         self._on_old_volume = on_old_volume
         self._is_volume_older = False
         # A broker without a saved view has nothing to protect, and needs its first lists in order to register.
@@ -110,7 +110,7 @@ class StoreGuard:
     async def _check_leases(self) -> None:
         # Remember what is known before the request. The view and the stamp may advance while the request is in flight,
         # and a response that was current when the store sent it would then look like a rollback.
-        view, confirmed = self._view, self._stamp.confirmed
+        view, confirmed = self._view, self.stamp.confirmed
         known_leases = dict(view.leases)
         own = await read_lease(self._store, view.cluster_name, self._broker_id)
         if own is not None:
@@ -171,12 +171,12 @@ class StoreGuard:
         holder.
         """
         is_related = stored.uid == own.uid or stored.volume_id == own.volume_id
-        return is_related and stored.transitions <= own.transitions and stored.stamp < self._stamp.confirmed
+        return is_related and stored.transitions <= own.transitions and stored.stamp < self.stamp.confirmed
 
     def before_overwrite(self, stored: BrokerLease) -> None:
         """Examine this broker's stored Lease. Raises Unavailable if the volume is older, so that the Lease stays."""
-        self._examine_own_lease(stored, self._stamp.confirmed)
-        self._stamp.continue_from(stored)
+        self._examine_own_lease(stored, self.stamp.confirmed)
+        self.stamp.continue_from(stored)
 
     def complete(self, lease: BrokerLease) -> BrokerLease:
         """Return the Lease to write, with the fields that the guard maintains.
@@ -184,7 +184,7 @@ class StoreGuard:
         These are the volume's stamp, the announcement of a frozen view, and the report of PartitionSets that have
         disappeared from the store.
         """
-        stamp = self._stamp
+        stamp = self.stamp
         # A new volume continues the count of the Lease, so `value` can be ahead of the saved stamp. If the Lease paired
         # that value with this volume's id, the volume would look like an old copy after a crash. The id is therefore left
         # out until the value is saved. A volume without any stamp (0) never counts as old.
@@ -208,7 +208,7 @@ class StoreGuard:
         frozen, each write shows that the store is current, so the view can forget deleted AccessRules.
         """
         view = self._view
-        self._stamp.confirm(lease.stamp)
+        self.stamp.confirm(lease.stamp)
         if not self._has_view:
             self._has_view = True
             self._examine_state(view.state, view.state)  # the first list may have shown a rollback
@@ -225,7 +225,7 @@ class StoreGuard:
 
         `confirmed` is the highest stamp that the Lease was known to have had before `stored` was read.
         """
-        stamp = self._stamp
+        stamp = self.stamp
         proves_old_volume = stamp.saved != 0 and is_volume_older(stamp.volume_id, stamp.value, stored)
         if proves_old_volume and not self._is_volume_older:
             self._is_volume_older = True
@@ -244,7 +244,7 @@ class StoreGuard:
         """Take over the evidence of an incarnation that crashed before it saved its frozen view."""
         announced = stored.frozen
         frozen = self._view.provenance.frozen
-        if announced is None or stored.volume_id != self._stamp.volume_id or announced.era != self._era:
+        if announced is None or stored.volume_id != self.stamp.volume_id or announced.era != self._era:
             return
         if frozen is None or frozen.evidence < announced.evidence:
             self._freeze(FrozenView(announced.era, announced.reason, announced.evidence))

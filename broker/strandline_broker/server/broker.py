@@ -1,4 +1,4 @@
-"""Assembles a broker from its components and defines the order of startup and shutdown.
+"""Assembles a broker from its layers and defines the order of startup and shutdown.
 
 A broker keeps its logs on a *volume*, and may upload them to a bucket. It learns its topics and their leaders from its view
 of the cluster store. The broker announces itself with a Lease in the store, whose state is `starting`, `running` or
@@ -15,8 +15,7 @@ Shutdown:
     Lease `draining` -> the controller moves leadership, and leaders remove the broker from their ISRs
     -> close listeners and send outstanding responses -> sync and close logs -> release the Lease
 
-Each larger part has a module of its own in this package, such as `replication`, `coordinators`, `bucket_services`,
-`upkeep` and `cleaning`. This module creates the parts and connects them with callbacks.
+The package `layers` creates the parts. This module passes events from lower layers to higher ones.
 
 A `Broker` does not need its own process, so tests run several in one event loop.
 """
@@ -26,62 +25,47 @@ import errno
 import logging
 from contextlib import nullcontext
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.api.append_mirrored import AppendMirroredHandler
 from strandline_broker.api.authorization import Access
 from strandline_broker.api.client_quotas import ClientQuotas
-from strandline_broker.api.dispatch import Dispatcher, build_registry
-from strandline_broker.api.fetch_sessions import FetchSessionCache
-from strandline_broker.api.follower_reads import FollowerChoice, FollowerService
-from strandline_broker.api.handlers.fetch import FetchHandler
-from strandline_broker.api.handlers.produce import ProduceHandler
-from strandline_broker.api.held_requests import HeldRequests
+from strandline_broker.api.dispatch import build_registry
 from strandline_broker.audit import AuditLog
 from strandline_broker.authentication.inter_broker import InterBroker, open_inter_broker
 from strandline_broker.clients.history import Role
 from strandline_broker.clients.recorder import FOLD_INTERVAL_S, ClientRecorder
-from strandline_broker.config.broker import INT_MAX, RACK_AWARE_REPLICA_SELECTOR
+from strandline_broker.config.broker import INT_MAX
 from strandline_broker.coordinator import groups
 from strandline_broker.coordinator.orphans import ORPHAN_CHECK_INTERVAL_S
 from strandline_broker.coordinator.producer_ids import producer_ids
-from strandline_broker.log.disk.file_worker import FileWorker, SpareSupply
-from strandline_broker.log.disk.flusher import Flusher
 from strandline_broker.log.housekeeping import small_segments
 from strandline_broker.log.housekeeping.retention import clock_delay_ms
-from strandline_broker.log.housekeeping.upkeep import LogUpkeep
-from strandline_broker.log.manager import LogManager
-from strandline_broker.net.server import Server
-from strandline_broker.net.zones import Zones
-from strandline_broker.problems import Problems
 from strandline_broker.replica.copy_sizes import CopySize, copy_size
 from strandline_broker.replica.copying import UPDATE_INTERVAL_S
 from strandline_broker.replica.purging import CONFIRMATION_INTERVAL_S
-from strandline_broker.replica.repair import Repairs
 from strandline_broker.replica.transaction_watch import WATCH_INTERVAL_S, TransactionWatch
-from strandline_broker.rollback.guard import StoreGuard
-from strandline_broker.rollback.guarded_store import GuardedStore
 from strandline_broker.rollback.participant import Participant
-from strandline_broker.rollback.stamp import VolumeStamp
-from strandline_broker.seams.clock import AgreedClock
 from strandline_broker.seams.disk import is_out_of_space
 from strandline_broker.seams.loop_time import LoopTime
 from strandline_broker.seams.usage import Usage
-from strandline_broker.server import certificate_watch, log_dirs, rack_watch
+from strandline_broker.server import log_dirs
 from strandline_broker.server.bucket_services import BucketServices
 from strandline_broker.server.cleaning import CleaningService
-from strandline_broker.server.clocks.watch import ClockWatch
-from strandline_broker.server.coordinators import Coordinators
-from strandline_broker.server.disk_health import DiskHealthWatch
-from strandline_broker.server.disk_space import DiskSpace
 from strandline_broker.server.endpoints import Endpoints, PlacementFile
-from strandline_broker.server.full_disk import SpaceReserve, free_full_disk
-from strandline_broker.server.inodes import InodeWatch
-from strandline_broker.server.journal_keeper import JournalKeeper
+from strandline_broker.server.full_disk import free_full_disk
+from strandline_broker.server.layers import watches
+from strandline_broker.server.layers.base import create_base
+from strandline_broker.server.layers.replicas import create_replicas
+from strandline_broker.server.layers.serving import create_serving
+from strandline_broker.server.layers.storage import (
+    close_logs,
+    create_guard,
+    create_storage,
+    start_journal_keeper,
+)
 from strandline_broker.server.log_failures import RETRY_INTERVAL_S, LogFailures
 from strandline_broker.server.loop_delay import LoopDelay
 from strandline_broker.server.outdated_brokers import reject_outdated_brokers
-from strandline_broker.server.problem_watch import ProblemWatch
 from strandline_broker.server.registration import (
     Registration,
     take_lease,
@@ -89,32 +73,24 @@ from strandline_broker.server.registration import (
     wait_for_cluster_state,
     wait_unless_needed,
 )
-from strandline_broker.server.replication import Replication
 from strandline_broker.server.sasl_startup import start_sasl
-from strandline_broker.server.scrub import VolumeScrub
 from strandline_broker.server.shared_limits.catalogue import measure_limits
 from strandline_broker.server.shared_limits.watch import LimitWatch
-from strandline_broker.server.slowness.vitals import VolumeTimer, WorkMeter
-from strandline_broker.server.slowness.watch import SlownessWatch
-from strandline_broker.server.stall_watch import StallWatch
 from strandline_broker.server.upkeep import Upkeep
 from strandline_broker.server.view_follower import DynamicConfig, ViewFollower
 from strandline_broker.server.volume import Volume, load_saved_leases, write_incarnation
-from strandline_broker.tasks import OPENING_THREADS, DiskThreads, Tasks
 from strandline_broker.tiering.bucket import Tiering
 from strandline_cluster.lifecycle.suspension import suspension_of
 from strandline_cluster.model import BrokerPhase, ReplicaRef
 from strandline_cluster.reports.headroom import Headroom
-from strandline_cluster.views.view import ClusterView
 from strandline_protocol.apis import ApiKey
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Collection, Sequence
 
-    from strandline_broker.api.context import LogDir, TransactionGate
+    from strandline_broker.api.context import LogDir
     from strandline_broker.api.error_causes import ErrorCounts
-    from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
     from strandline_broker.api.share_delivery.service import ShareDelivery
     from strandline_broker.backup.cut_service import CutService
     from strandline_broker.backup.keeper import BucketKeeper
@@ -128,9 +104,6 @@ if TYPE_CHECKING:
     from strandline_broker.membership.lease_keeper import LeaseThread
     from strandline_broker.net.peers import Peers
     from strandline_broker.problems import PartitionId
-    from strandline_broker.replica.disk_pressure import DiskPressure
-    from strandline_broker.replica.fetcher import Fetchers
-    from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Marker, Partition
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
@@ -144,6 +117,16 @@ if TYPE_CHECKING:
     from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
+
+
+class _StartOptions(NamedTuple):
+    """The arguments of a `Broker` that only `start` uses."""
+
+    boot_id: str
+    peers: Peers | None
+    bucket: ObjectStore | None
+    connection_limit: int
+    usage: Callable[[], Usage]
 
 
 class Broker:
@@ -179,28 +162,38 @@ class Broker:
         `on_lost` is called when the process must exit, because another process runs with the same broker id or because a
         log has lost records that other brokers rely on.
         """
-        self.config = config
-        self.clock = AgreedClock(clock)
-        self.rng = rng
-        self._unguarded_store = store
+        base = self._base = create_base(
+            config,
+            clock=clock,
+            rng=rng,
+            disk=disk,
+            network=network,
+            store=store,
+            threads=threads,
+            stop_process=on_lost,
+        )
+        self.config, self.clock, self.rng = config, base.clock, rng
+        self.view, self.store, self.problems, self.tasks = base.view, base.store, base.problems, base.tasks
         self.registry = build_registry()
-        self._disk = disk
-        self._network = network
-        self._threads = threads
-        self._boot_id = boot_id
-        self._on_lost = on_lost
-        self._connection_limit = connection_limit
-        self._peers = peers
-        self._bucket = bucket
-        self._loop = asyncio.get_running_loop()
-        self.disk_threads = DiskThreads(self._loop, threads)
-        self.tasks = Tasks(self._loop, rng)
-        self._create_view(store)
-        self._create_storage()
-        self._connect_log_threads()
+        self.audit = AuditLog(self.clock, config.broker_id)
+        self.access = Access(self.view, config.authorization, self.clock.monotonic, self.audit)
+        self.quotas = ClientQuotas(self.view, self.clock.monotonic)
+
+        storage = self._storage = create_storage(
+            base,
+            retention_delay_ms=self._retention_delay_ms,
+            announce=self._announce_storage,
+            free_space=self._free_space,
+            on_synced=lambda logs: self.replicas.synced(logs),  # noqa: PLW0108 - `replicas` is created in `start`
+            on_sync_failed=self._sync_failed,
+        )
+        self.logs, self.storage = storage.logs, storage.watch
+        self.flusher, self.file_worker = storage.flusher, storage.file_worker
+
+        self._options = _StartOptions(boot_id, peers, bucket, connection_limit, usage)
         self.loop_delay = LoopDelay()
         self.loop_time = loop_time
-        self._usage = usage
+        self.transaction_watch = TransactionWatch(self.clock, config.transaction_max_timeout_ms)
         self._producer_ids = producer_ids(rng)
 
         # `start` creates these parts if the configuration enables them.
@@ -213,55 +206,6 @@ class Broker:
         """None until a share consumer has sent a request to this broker."""
         self.ready = False
         """True from the end of `start` until the beginning of `stop`."""
-
-    def _create_view(self, store: ClusterStore) -> None:
-        """Create the view of the cluster state, and the ACLs and quotas that are read from it."""
-        config, clock = self.config, self.clock
-        self.view = ClusterView(store, config.cluster_name, rng=self.rng, broker_id=config.broker_id)
-        self.store: ClusterStore = GuardedStore(store, self.view)
-        self.audit = AuditLog(clock, config.broker_id)
-        self.access = Access(self.view, config.authorization, clock.monotonic, self.audit)
-        self.quotas = ClientQuotas(self.view, clock.monotonic)
-
-    def _create_storage(self) -> None:
-        """Create the log manager, the registry of problems, and the watch that receives every failed write."""
-        self.logs = LogManager(
-            self._disk,
-            self.clock,
-            max_open_files=self.config.log_open_files_max,
-            producer_expiration_ms=self.config.producer_id_expiration_ms,
-            in_background=self.disk_threads.removals.submit,
-        )
-        self.problems = Problems(self.clock.now_ms)
-        self.log_upkeep = LogUpkeep(self.logs.catalog, self.clock, self.problems, self._retention_delay_ms)
-        self.storage = DiskHealthWatch(
-            self._disk,
-            clock=self.clock,
-            run_blocking=self.disk_threads.run,
-            announce=self._announce_storage,
-            free_space=self._free_space,
-        )
-        self.disk_threads.on_error = self.storage.out_of_space
-        self.logs.keeper.on_write_failed = self.storage.write_failed
-
-    def _connect_log_threads(self) -> None:
-        """Create the workers that sync logs, change their files and prepare spare files outside the event loop."""
-        self.flusher = Flusher(
-            self._loop,
-            self.disk_threads.syncs,
-            on_synced=lambda logs: self.replicas.synced(logs),  # noqa: PLW0108 - `replicas` is created in `start`
-            on_failed=self._sync_failed,
-        )
-        self.logs.request_sync = self.flusher.request
-        self.file_worker = FileWorker(
-            self._loop, self.disk_threads.file_change_pool, on_failed=self._sync_failed
-        )
-        self.logs.cold_reads.start(self.disk_threads.reads)
-        self.logs.request_changes = self.file_worker.request
-        self._spare_supply = SpareSupply(self._loop, self.disk_threads.spare_file_pool, self.logs.spares)
-        self._reserve = SpaceReserve(
-            self._disk, self.logs, self.flusher, self.file_worker, self.disk_threads.run
-        )
 
     @property
     def cluster_id(self) -> str:
@@ -335,44 +279,26 @@ class Broker:
 
         Raises IdentityError, OutdatedBrokersError, OSError (disk, address in use), StoreError.
         """
-        config = self.config
-        saved_leases = partial(load_saved_leases, self._disk, config.cluster_name)
-        await reject_outdated_brokers(self.store, config.cluster_name, config.broker_id, saved_leases)
-        self._volume = await Volume.open(
-            self._disk,
-            config,
-            self.rng,
-            self.store,
-            self.logs,
-            self.disk_threads.run,
-            self._boot_id,
-            self.clock,
-        )
-        path = config.termination_message_file
-        if path is not None:
-            # Lets the supervisor identify which incarnation has exited.
-            await self.disk_threads.run(lambda: write_incarnation(path, self._volume.incarnation))
-        self.tasks.keep(self._spare_supply.run)
-        self._start_journal_keeper()
-        await self._open_inter_broker()
-        self._create_replication()
+        config, base = self.config, self._base
+        self._volume = await self._open_volume()
+        self.tasks.keep(self._storage.spare_supply.run)
+        self._journal_keeper = start_journal_keeper(base, self._storage)
+        peers = self._options.peers
+        if peers is None:
+            peers = await self._open_inter_broker()
+        self._create_replicas(peers)
         has_saved_state = self._volume.load_view(self.view)
         if has_saved_state:
             await self.replica_manager.recreate_missing_logs()
-        self._create_guard()
-        self._create_handlers()
-        self._create_server()
-        self._create_clock_watch()
-        self._create_slowness_watch()
-        if self.tiering is not None:
-            self._create_bucket_services(self.tiering)
+        self.guard = create_guard(base, self._storage, self._volume)
+        self._create_serving(has_peers=peers is not None)
         dynamic_config = DynamicConfig(
             config,
             self.server,
             self.logs,
             self.replication.throttles,
             self.clock,
-            connection_limit=self._connection_limit,
+            connection_limit=self._options.connection_limit,
         )
         self._view_follower = ViewFollower(
             self.view, dynamic_config=dynamic_config, manager=self.replica_manager, storage=self.storage
@@ -380,7 +306,7 @@ class Broker:
 
         self.tasks.keep(self.view.run)
         await wait_for_cluster_state(self.view, has_saved_state=has_saved_state)
-        self.tasks.keep(self._clock_watch.run)
+        self.tasks.keep(self._serving.clock_watch.run)
         if self.view.is_frozen:
             await self.guard.check_startup()
         if self.access.enabled:
@@ -406,44 +332,27 @@ class Broker:
         await self._registration.keeper.set_state(BrokerPhase.RUNNING)
         self.ready = True
 
-    def _start_journal_keeper(self) -> None:
-        """Start the task early, because a broker also serves from its saved state while the store is unavailable."""
-        self._journal_keeper = JournalKeeper(
-            self.config,
-            disk=self._disk,
-            logs=self.logs,
-            problems=self.problems,
-            flusher=self.flusher,
-            storage=self.storage,
-            clock=self.clock,
-            rng=self.rng,
-            run_blocking=self.disk_threads.run,
+    async def _open_volume(self) -> Volume:
+        """Check the volume's identity and recover its logs, unless a broker that is too old is running."""
+        config, base = self.config, self._base
+        saved_leases = partial(load_saved_leases, base.disk, config.cluster_name)
+        await reject_outdated_brokers(self.store, config.cluster_name, config.broker_id, saved_leases)
+        run_blocking = base.disk_threads.run
+        volume = await Volume.open(
+            base.disk,
+            config,
+            self.rng,
+            self.store,
+            self.logs,
+            run_blocking,
+            self._options.boot_id,
+            self.clock,
         )
-        self.tasks.keep(self._journal_keeper.run)
-
-    def _create_guard(self) -> None:
-        """Create the guard that detects a volume or a store that was restored from a backup (`rollback.stamp`)."""
-        identity = self._volume.identity
-        self._stamp = VolumeStamp(identity.volume_id, identity.stamp, self._save_stamp)
-        self.guard = StoreGuard(
-            self.config.broker_id,
-            self._unguarded_store,
-            self.view,
-            self._stamp,
-            on_old_volume=lambda: self.tasks.spawn(self._exit_with_old_volume()),
-        )
-
-    async def _save_stamp(self, stamp: int) -> None:
-        if self.storage.health.full:
-            raise OSError(errno.ENOSPC, "the last free space is reserved for deletions")
-        await self._loop.run_in_executor(self.disk_threads.serial_pool, self._volume.save_stamp, stamp)
-
-    async def _exit_with_old_volume(self) -> None:
-        """Stop the process because its volume is an older copy, which may lack records that this broker acknowledged."""
-        try:
-            await self.disk_threads.run(lambda: self._volume.disown_history(self.rng))
-        finally:
-            self._on_lost("the volume is an older copy; the next start rejoins with a new log generation")
+        path = config.termination_message_file
+        if path is not None:
+            # Lets the supervisor identify which incarnation has exited.
+            await run_blocking(lambda: write_incarnation(path, volume.incarnation))
+        return volume
 
     def _create_registration(self) -> Registration:
         config = self.config
@@ -455,7 +364,7 @@ class Broker:
             store=self.store,
             clock=self.clock,
             rng=self.rng,
-            on_lost=self._on_lost,
+            on_lost=self._base.stop_process,
             retired=own_lease.retired if own_lease is not None else 0,
             certificate=self._inter_broker.certificate if self._inter_broker is not None else "",
             guard=self.guard,
@@ -465,22 +374,20 @@ class Broker:
         """Start the renewals. After a rollback of the store, the view cannot become fresh without them."""
         participant = Participant(
             cluster_id=self.cluster_id,
-            store=self._unguarded_store,
+            store=self._base.unguarded_store,
             view=self.view,
             guard=self.guard,
             keeper=self._registration.keeper,
             manager=self.replica_manager,
             clock=self.clock,
-            stop_process=self._on_lost,
+            stop_process=self._base.stop_process,
         )
         self.tasks.keep(self._registration.keeper.run)
-        self.tasks.keep(self._stamp.run)
+        self.tasks.keep(self.guard.stamp.run)
         self.tasks.keep(participant.run)
 
-    async def _open_inter_broker(self) -> None:
-        """Set up authentication for incoming and outgoing inter-broker connections."""
-        if self._peers is not None:
-            return
+    async def _open_inter_broker(self) -> Peers | None:
+        """Set up authentication for inter-broker connections. Return None if the broker has no listener for them."""
         self._inter_broker = await open_inter_broker(
             self.config,
             problems=self.problems,
@@ -488,151 +395,52 @@ class Broker:
             tasks=self.tasks,
             clock=self.clock,
             rng=self.rng,
-            executor=self.disk_threads.peer_login_pool,
+            executor=self._base.disk_threads.peer_login_pool,
         )
-        if self._inter_broker is not None:
-            self._peers = self._inter_broker.peers(self._network)
+        return self._inter_broker.peers(self._base.network) if self._inter_broker is not None else None
 
-    def _create_replication(self) -> None:
-        """Create tiered storage if it is configured, replication, and the parts that watch the replicas and the disk."""
-        config, volume = self.config, self._volume
-        self.tiering = Tiering.open(
-            config,
-            self._bucket,
-            volume.identity.cluster_id,
-            volume.incarnation,
-            self.clock,
-            self.rng,
-            self._threads,
-            self._disk,
-            self.view,
-            self.problems,
+    def _create_replicas(self, peers: Peers | None) -> None:
+        layer = self._replicas = create_replicas(
+            self._base, self.logs, self._volume, peers=peers, bucket=self._options.bucket
         )
-        self.replication = Replication(
-            config,
-            volume,
-            peers=self._peers,
-            bootstrap=self.tiering.reader if self.tiering is not None else None,
-            logs=self.logs,
-            problems=self.problems,
-            view=self.view,
-            store=self.store,
-            disk=self._disk,
-            clock=self.clock,
-            rng=self.rng,
-            run_blocking=self.disk_threads.run,
-            open_blocking=self.disk_threads.open_or_close_logs,
-        )
-        self.replicas = self.replication.replicas
-        self.replica_manager = self.replication.manager
-        self._repairs = Repairs(
-            config.broker_id,
-            manager=self.replica_manager,
-            view=self.view,
-            store=self.store,
-            problems=self.problems,
-            connect=self.replication.fetchers.connect,
-            executor=self.disk_threads.verification,
-        )
-        self.replica_manager.damage_watcher = self._repairs
-        self.transaction_watch = TransactionWatch(self.clock, self.config.transaction_max_timeout_ms)
-        self.disk_watch = DiskSpace(
-            config,
-            self._disk,
-            self.logs,
-            self.clock,
-            self.replicas.high_watermark_of,
-            self.disk_threads.run,
-            self.replication.request_seal,
-            self.replication.request_check,
-        )
-        self.inode_watch = InodeWatch(
-            self._disk, self.logs, self.problems, self.disk_watch, self.clock, self.disk_threads.run
-        )
+        self.tiering, self.disk_watch, self.inode_watch = layer.tiering, layer.disk_watch, layer.inode_watch
+        self.replication = layer.replication
+        self.replicas, self.replica_manager = layer.replication.replicas, layer.replication.manager
 
-    def _create_handlers(self) -> None:
-        """Create the coordinators, the request handlers and the retry of failed logs, and subscribe to role changes."""
-        config, volume = self.config, self._volume
-        self.coordinators = Coordinators(
-            config,
-            manager=self.replica_manager,
-            store=self.store,
-            view=self.view,
-            connect=self.replication.fetchers.connect,
-            allocate_producer_id=self.allocate_producer_id,
-            snapshots=self.tiering,
-            is_behind_bucket=self._is_behind_bucket,
-            clock=self.clock,
-            rng=self.rng,
-            run_blocking=self.disk_threads.run,
+    def _create_serving(self, *, has_peers: bool) -> None:
+        """Create the highest layer, and pass the changes of roles on to it."""
+        layer = self._serving = create_serving(
+            self,
+            self._base,
+            self._storage,
+            self._replicas,
+            has_peers=has_peers,
+            usage=self._options.usage,
+            view_applied=lambda: self._view_follower.wait_applied(),  # noqa: PLW0108 - it is created later
+            announce_slow_peers=lambda peers: self._registration.set_slow_peers(peers),  # noqa: PLW0108 - likewise
         )
-        self.handlers = RequestHandlers(
-            config,
-            manager=self.replica_manager,
-            view=self.view,
-            gate=self.gate,
-            replica_handler=self.replication.handler,
-            fetchers=self.replication.fetchers,
-            pressure=self.disk_watch.pressure,
-            access=self.access,
-            quotas=self.quotas,
-            clock=self.clock,
-            rng=self.rng,
-        )
+        self.coordinators, self.handlers = layer.coordinators, layer.handlers
+        self.server, self.slowness, self._bucket_services = layer.server, layer.slowness, layer.bucket
         self.log_failures = LogFailures(
             self.replica_manager,
             before_retry=self.coordinators.reconcile,
             after_retry=self._roles_changed,
-            renew_generation=lambda: self.disk_threads.run(lambda: volume.renew_generation(self.rng)),
-            stop_process=self._on_lost,
+            renew_generation=lambda: self._base.disk_threads.run(
+                partial(self._volume.renew_generation, self.rng)
+            ),
+            stop_process=self._base.stop_process,
             clock=self.clock,
         )
         self.replica_manager.on_roles = self._roles_changed
         self.replica_manager.on_store_update = self.replication.keeper.wake
-        self.limit_watch = LimitWatch(
-            lambda: measure_limits(
-                self.view, self.coordinators, self.share_delivery, self._endpoints.bytes_by_user()
-            ),
-            self.problems,
-            self.clock.monotonic,
-        )
-
-    def _create_server(self) -> None:
-        """Create the network server, which passes requests to the handlers. `_listen` opens its listeners."""
-        config, handlers = self.config, self.handlers
-        self._dispatcher = Dispatcher(
-            self, handlers.produce, handlers.fetch, handlers.held, self.open_share_delivery
-        )
-        self._dispatcher.mirrored = AppendMirroredHandler(
-            self, self.replicas, self.disk_watch.pressure, handlers.produce.failures
-        )
-        self.server = Server(
-            self._network,
-            self._dispatcher,
-            config.net_limits(),
-            audit=self.audit,
-            reload=self.logs.cold_reads.reload,
-            zones=handlers.zones,
-        )
-        ca_paths = {
-            certificate_watch.Use.BUCKET_CA: config.tiering_ca_file,
-            certificate_watch.Use.TOKEN_ISSUER_CA: config.sasl_oauthbearer_ca_file,
-        }
-        self.certificates = certificate_watch.CertificateWatch(
-            self.server.loaded_certificates,
-            ca_paths,
-            self.problems,
-            self.clock.now_ms,
-            self._advertised_hosts,
-        )
 
     async def _start_client_recorder(self) -> None:
         self.clients: ClientRecorder = ClientRecorder(
             self.own_ref,
             view=self.view,
             clock=self.clock,
-            disk=self._disk,
-            executor=self.disk_threads.client_history_pool,
+            disk=self._base.disk,
+            executor=self._base.disk_threads.client_history_pool,
             connections=self.server.connections_by_age,
             is_admitted=self.access.has_admitted,
             is_writable=lambda: self.storage.health.writable and not self._is_starting_full,
@@ -650,55 +458,6 @@ class Broker:
     def _is_starting_full(self) -> bool:
         """Whether the start is using the space reserve of a full volume."""
         return self._volume.was_full_at_start and not self.ready
-
-    def _create_clock_watch(self) -> None:
-        self._clock_watch = ClockWatch(
-            self.config.broker_id,
-            self.clock,
-            view=self.view,
-            problems=self.problems,
-            connect=self.replication.fetchers.connect if self._peers is not None else None,
-        )
-        self.handlers.produce.is_clock_jump_undecided = self._clock_watch.is_jump_undecided
-
-    def _create_slowness_watch(self) -> None:
-        self.slowness = SlownessWatch(
-            self.config.broker_id,
-            view=self.view,
-            manager=self.replica_manager,
-            clock=self.clock,
-            flusher=self.flusher,
-            loop_delay=self.loop_delay,
-            loop_time=self.loop_time,
-            meter=WorkMeter(self._usage, self.server.metrics, self._loop.time()),
-            timer=VolumeTimer(self._disk, self.disk_threads.latency_trial_pool),
-            may_time_volume=lambda: self.config.flush == "Fsync" and self.storage.health.writable,
-            connect=self.replication.fetchers.connect,
-            take_responding_ids=self.replication.fetchers.counters.take_responding_ids,
-            take_fetching_ids=self.replication.handler.take_fetching_ids,
-            announce=lambda peers: self._registration.set_slow_peers(peers),  # noqa: PLW0108 - it is created later
-        )
-        self._dispatcher.on_probe = lambda header, frame: self.slowness.handle_probe(
-            header, frame, self._clock_watch.encode_clocks()
-        )
-
-    def _create_bucket_services(self, tiering: Tiering) -> None:
-        services = BucketServices(
-            self.config,
-            tiering,
-            view=self.view,
-            store=self.store,
-            coordinators=self.coordinators,
-            replication=self.replication,
-            disk_space=self.disk_watch,
-            view_applied=lambda: self._view_follower.wait_applied(),  # noqa: PLW0108 - the follower is created later
-            tasks=self.tasks,
-            clock=self.clock,
-            rng=self.rng,
-        )
-        self._bucket_services = services
-        self.guard.startup_check = services.stamps.check_at_start
-        self._dispatcher.on_cut_request = services.cuts.handle
 
     def open_share_delivery(self) -> ShareDelivery:
         """Return the handler of share consumers. Its code is loaded on first use."""
@@ -739,7 +498,7 @@ class Broker:
         return {} if self.share_delivery is None else self.share_delivery.partitions.expired_locks()
 
     async def _listen(self) -> None:
-        placement = PlacementFile(self.config.placement_file, self.disk_threads.run)
+        placement = PlacementFile(self.config.placement_file, self._base.disk_threads.run)
         await placement.wait(self.config.placement_wait_ms / 1000)
         sasl = await start_sasl(
             self.config,
@@ -750,7 +509,7 @@ class Broker:
             tasks=self.tasks,
             clock=self.clock,
             rng=self.rng,
-            threads=self._threads,
+            threads=self._base.threads,
         )
         endpoints = Endpoints(self.config, self.server, placement, sasl)
         await endpoints.open(self._inter_broker)
@@ -758,7 +517,7 @@ class Broker:
 
     async def _apply_roles(self) -> None:
         """Lead and follow partitions as the view requires, and keep doing so when the view changes."""
-        async with self._reserve.lent() if self._volume.was_full_at_start else nullcontext():
+        async with self._storage.reserve.lent() if self._volume.was_full_at_start else nullcontext():
             await self._reconcile_at_start()
         self.tasks.keep(self._view_follower.run)
         self.tasks.keep(self.replication.admit_copies)
@@ -782,22 +541,21 @@ class Broker:
         """Start the background tasks of a running broker. They run until `stop` cancels them."""
         config = self.config
         self.tasks.keep(self._retire)
-        self._start_disk_checks()
-        self.tasks.keep(self.inode_watch.run)
+        self.scrub = watches.start_disk_checks(self._base, self._storage, self._replicas, self._volume)
         self.tasks.keep(self.replication.keeper.run)
         self.tasks.keep(self.replication.successor_watch.run)
         if self._bucket_services is not None:
-            self._bucket_services.start(self._registration, self._volume, self.disk_threads)
+            self._bucket_services.start(self._registration, self._volume, self._base.disk_threads)
             limit = small_segments.SmallSegmentLimit(self.logs, self.replication.request_check)
             self.tasks.every(small_segments.CHECK_INTERVAL_S, limit.check)
         upkeep = Upkeep(
             config,
             logs=self.logs,
-            log_upkeep=self.log_upkeep,
+            log_upkeep=self._storage.upkeep,
             manager=self.replica_manager,
             expire=self._expire,
             clock=self.clock,
-            run_blocking=self.disk_threads.run,
+            run_blocking=self._base.disk_threads.run,
         )
         upkeep.start(self.tasks)
         self.tasks.every(UPDATE_INTERVAL_S, self._pace_copying)
@@ -814,70 +572,29 @@ class Broker:
         await self.coordinators.orphans.check()
         await self.replica_manager.promotions.retry()
 
-    def _advertised_hosts(self) -> dict[str, str]:
-        return self._endpoints.advertised_hosts()
-
     def error_counts(self) -> ErrorCounts:
         """Return how often clients have received each error from each API."""
-        counts = self.handlers.produce.errors + self.handlers.fetch.errors + self._dispatcher.errors
+        counts = self.handlers.produce.errors + self.handlers.fetch.errors + self._serving.dispatcher.errors
         return counts if self.share_delivery is None else counts + self.share_delivery.errors
 
     def _watch_problems(self) -> None:
-        produce, fetch = self.handlers.produce, self.handlers.fetch
-        ProblemWatch(
-            self.config.broker_id,
+        base, endpoints = self._base, self._endpoints
+        watches.start_request_checks(
+            base, self._storage, self._replicas, self._serving, endpoints, self.error_counts
+        )
+        self.limit_watch = LimitWatch(
+            lambda: measure_limits(
+                self.view, self.coordinators, self.share_delivery, endpoints.bytes_by_user()
+            ),
             self.problems,
-            view=self.view,
-            replicas=self.replicas,
-            fetchers=self.replication.fetchers,
-            produce=produce,
-            fetch=fetch,
-            errors=self.error_counts,
-            server=self.server,
-            outages=self._endpoints.authentication_outages,
-            is_writable=lambda: self.storage.health.writable,
-            clock=self.clock,
-        ).start(self.tasks)
+            self.clock.monotonic,
+        )
         self.tasks.keep(self.limit_watch.run)
-        self.tasks.keep(self.slowness.run)
-        self.tasks.keep(self.slowness.report_acknowledgements)
         self.tasks.keep(self._registration.announce_slow_peers)
-        config = self.config
-        if config.ssl_certificate_file or config.tiering_ca_file or config.sasl_oauthbearer_ca_file:
-            self.tasks.every(certificate_watch.CHECK_INTERVAL_S, self.certificates.check)
-        if config.rack_subnets:
-            racks = rack_watch.RackWatch(config.rack_subnets, self.view, self.problems)
-            self.tasks.every(rack_watch.CHECK_INTERVAL_S, racks.check)
+        self.certificates = watches.start_certificate_check(base, self.server, endpoints)
+        watches.start_rack_check(base)
         if self._bucket_services is not None:
             self._bucket_services.watch_for_successor(self.problems)
-
-    def _start_disk_checks(self) -> None:
-        """Start the tasks that detect failed writes, a stalled disk and damaged data, and the task that repairs damage."""
-        self.tasks.keep(self.storage.run)
-        stall_watch = StallWatch(
-            self.config,
-            disk=self._disk,
-            threads=self.disk_threads,
-            flusher=self.flusher,
-            file_worker=self.file_worker,
-            logs=self.logs,
-            storage=self.storage,
-            manager=self.replica_manager,
-            view=self.view,
-        )
-        self.tasks.keep(stall_watch.run)
-        self.tasks.keep(self._repairs.run)
-        self.scrub = VolumeScrub(
-            self.config.log_scrub_interval_ms / 1000,
-            disk=self._disk,
-            volume=self._volume,
-            logs=self.logs,
-            problems=self.problems,
-            replicas=self.replicas,
-            threads=self.disk_threads,
-            rng=self.rng,
-        )
-        self.tasks.keep(self.scrub.run)
 
     async def _pace_copying(self) -> None:
         """Adapt the rate of replicas that catch up to the recent durations of Produce requests."""
@@ -892,8 +609,8 @@ class Broker:
             self.cleaning = CleaningService(
                 self.config,
                 clock=self.clock,
-                disk=self._disk,
-                threads=self._threads,
+                disk=self._base.disk,
+                threads=self._base.threads,
                 logs=self.logs,
                 problems=self.problems,
                 replicas=self.replicas,
@@ -920,8 +637,8 @@ class Broker:
 
     async def _free_space(self) -> None:
         await free_full_disk(
-            self._reserve,
-            upkeep=self.log_upkeep,
+            self._storage.reserve,
+            upkeep=self._storage.upkeep,
             manager=self.replica_manager,
             isr_keeper=self.replication.keeper,
             log_failures=self.log_failures,
@@ -929,7 +646,7 @@ class Broker:
             clock=self.clock,
         )
 
-    def _is_behind_bucket(self) -> bool:
+    def is_behind_bucket(self) -> bool:
         """Return whether the logs may lack records that the bucket has."""
         return self._bucket_services is not None and self._bucket_services.stamps.rejects_writes
 
@@ -939,7 +656,7 @@ class Broker:
         Retention is postponed after the cluster was suspended, and while the time is unconfirmed. A tiered log needs no
         such delay, because its local segments are only copies of those in the bucket.
         """
-        if self._is_behind_bucket():
+        if self.is_behind_bucket():
             # This cluster is an old backup, whose records must not expire before they are copied out. A delay as long
             # as the time since the epoch keeps every record.
             return self.clock.now_ms()
@@ -985,7 +702,7 @@ class Broker:
         # Stop serving requests.
         await self.coordinators.close()
         await self.server.close()
-        await self._dispatcher.close()
+        await self._serving.dispatcher.close()
         if bucket is not None:
             await bucket.flush_before_stop()
         self.audit.report_dropped()
@@ -1006,35 +723,22 @@ class Broker:
         # Close the logs, and then release the Lease.
         await self.flusher.drain()
         await self.file_worker.drain()
-        await self._spare_supply.remove_all()
+        await self._storage.spare_supply.remove_all()
         await self.log_failures.before_stop()
-        await self.disk_threads.wait_for_openings_and_closings()
-        clean = await self._close_logs()
+        await self._base.disk_threads.wait_for_openings_and_closings()
+        clean = await close_logs(self._base, self.logs, self.replica_manager)
         await self._journal_keeper.stop()
         if clean and self.replica_manager.may_be_resumed:
             try:
-                await self.disk_threads.run(self._volume.mark_clean_stop)
+                await self._base.disk_threads.run(self._volume.mark_clean_stop)
             except OSError as error:
                 logger.warning(
                     "cannot record the clean stop, so the next start needs new leader epochs: %s", error
                 )
-        await self._registration.release(self._stamp)
+        await self._registration.release(self.guard.stamp)
         self.logs.cold_reads.stop()
-        self.disk_threads.shutdown()
+        self._base.disk_threads.shutdown()
         logger.info("broker %d stopped %s", self.config.broker_id, "cleanly" if clean else "with errors")
-
-    async def _close_logs(self) -> bool:
-        """Close the logs in several threads, and then the log manager. Return whether the stop was clean."""
-        high_watermarks = self.replica_manager.high_watermarks()
-        logs = tuple(self.logs)
-        closings = []
-        for thread_index in range(min(OPENING_THREADS, len(logs))):
-            logs_of_thread = logs[thread_index::OPENING_THREADS]
-            closings.append(
-                self.disk_threads.open_or_close_logs(partial(self.logs.close_logs, logs_of_thread))
-            )
-        closed = all(await asyncio.gather(*closings))
-        return bool(await self.disk_threads.run(lambda: self.logs.close(high_watermarks, closed=closed)))
 
     # -- BrokerApi -----------------------------------------------------------------------------------------------------
 
@@ -1059,7 +763,9 @@ class Broker:
     async def describe_log_dirs(self) -> Sequence[LogDir]:
         """Return the one directory that holds logs, with every replica in it."""
         return [
-            await log_dirs.describe(self.config.data_dir, self._disk, self.replicas, self.disk_threads.run)
+            await log_dirs.describe(
+                self.config.data_dir, self._base.disk, self.replicas, self._base.disk_threads.run
+            )
         ]
 
     async def allocate_producer_id(self) -> int:
@@ -1093,60 +799,3 @@ class Broker:
         self.storage.write_failed(OSError(errno.EIO, log.failed))
         if self.replica_manager.sync_failed(log):
             self.tasks.spawn(self.log_failures.retry())
-
-
-class RequestHandlers:
-    """The Produce and Fetch handlers. `Dispatcher` finds the handlers of all other requests."""
-
-    def __init__(
-        self,
-        config: BrokerConfig,
-        *,
-        manager: ReplicaManager,
-        view: ClusterView,
-        gate: TransactionGate,
-        replica_handler: ReplicaFetchHandler,
-        fetchers: Fetchers,
-        pressure: DiskPressure,
-        access: Access,
-        quotas: ClientQuotas,
-        clock: Clock,
-        rng: random.Random,
-    ) -> None:
-        """`replica_handler` handles the fetches of other brokers."""
-        loop = asyncio.get_running_loop()
-        replicas = manager.table
-        self.held = HeldRequests(manager, loop)
-        self.produce = ProduceHandler(
-            replicas,
-            view,
-            clock,
-            config.request_timeout_max_ms,
-            pressure,
-            self.held,
-            access,
-            quotas,
-            gate,
-        )
-        self.sessions = FetchSessionCache(rng, slots=config.max_incremental_fetch_session_cache_slots)
-        self.follower_service = FollowerService(
-            config.broker_id, replicas, view, fetchers.unresponsive_leaders, loop
-        )
-        self.zones = Zones(config.broker_id, view, config.rack_subnets)
-        is_rack_aware = config.replica_selector_class == RACK_AWARE_REPLICA_SELECTOR
-        self.fetch = FetchHandler(
-            replicas,
-            view,
-            self.sessions,
-            clock,
-            loop,
-            replica_handler,
-            self.held,
-            access,
-            quotas,
-            max_bytes=config.fetch_max_bytes,
-            max_parked=config.fetch_parked_max,
-            follower_service=self.follower_service,
-            follower_choice=FollowerChoice(config.broker_id, view, loop) if is_rack_aware else None,
-            zones=self.zones,
-        )

@@ -111,7 +111,7 @@ async def with_every_kind_of_file(three):
     own = three.partition(0).log
     own.compaction.reset(LOG_START)
     broker.logs.checkpoints.note_cleaned(own, LOG_START, own.sync_round)
-    await broker.disk_threads.run(
+    await broker._base.disk_threads.run(
         lambda: broker.replication.keeper._persist(broker.replication.keeper._on_disk)
     )
     await asyncio.sleep(6)  # the checkpoints

@@ -10,7 +10,7 @@ from tests.harness.brokers.raw_client import batch, produce, row
 from tests.virtual.memory_store import MemoryStore
 from tests.virtual.virtual_run import run_on_virtual_time
 
-from strandline_broker.server import broker as broker_module
+from strandline_broker.server.layers import base
 from strandline_broker.tasks import Tasks, name_of
 from strandline_protocol.apis import ApiKey
 
@@ -48,7 +48,7 @@ class FailingOnce(Tasks):
 def test_all_background_tasks_restart_after_a_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(broker_module, "Tasks", FailingOnce)
+    monkeypatch.setattr(base, "Tasks", FailingOnce)
 
     async def scenario() -> None:
         async with cluster(tmp_path) as made:

@@ -145,7 +145,7 @@ async def test_a_volume_of_another_broker_is_rejected(tmp_path: Path) -> None:
         other = made.broker(1, disk=made.disk(0))
         with pytest.raises(IdentityError, match="belongs to broker 0"):
             await other.start()
-        other.disk_threads.shutdown()
+        other._base.disk_threads.shutdown()
 
 
 class FullFile:

@@ -213,7 +213,7 @@ async def crash(broker: Broker) -> None:
     await broker.server.close(0)
     await broker.flusher.drain()
     await broker.file_worker.drain()
-    broker.disk_threads.shutdown()  # a thread may be opening a log
+    broker._base.disk_threads.shutdown()  # a thread may be opening a log
     for log in broker.logs:
         log._forget_files()
 

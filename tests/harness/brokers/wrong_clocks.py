@@ -202,7 +202,7 @@ async def cluster_starts_with_broker_ahead(directory):
         await site.three.start(1)
         await site.clean()
         for _ in range(2):  # As on a full disk. The first call only starts to read the records' times.
-            broker.log_upkeep.apply_retention(broker.clock.now_ms(), broker.replicas.high_watermark_of)
+            broker._storage.upkeep.apply_retention(broker.clock.now_ms(), broker.replicas.high_watermark_of)
             await asyncio.sleep(0.5)
         await site.assert_nothing_expires()
         assert site.skews().keys() == {0, 1}, "wrong report"
