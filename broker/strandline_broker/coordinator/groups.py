@@ -397,8 +397,7 @@ class GroupCoordinator:
     def _report_deletions(self, slot: Slot[GroupShard], names: Collection[str] | None = None) -> None:
         """Tell a shard which topics are deleted. `names` are the topics that have changed, or None if any may have."""
         deleted = self._deleted_topics()
-        if names is not None or deleted.ids or deleted.names:
-            self._runtime.run(slot, lambda shard, now_ms: shard.topics_deleted(deleted, now_ms, names))
+        self._runtime.run(slot, lambda shard, now_ms: shard.topics_deleted(deleted, now_ms, names))
 
     def _deleted_topics(self) -> DeletedTopics:
         """Return the ids of purged topics and of those marked as deleted, and the marked names that no topic reuses."""

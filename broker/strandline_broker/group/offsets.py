@@ -178,6 +178,13 @@ class OffsetTable:
                     if deleted.must_remove(topic, value):
                         yield OffsetKey(group_id, topic, partition)
 
+    def aliases(self) -> set[str]:
+        """Return the aliases under which any group has a displaced offset (`group.displaced_offsets`)."""
+        topics: set[str] = set()
+        for group_topics in self._groups.values():
+            topics.update(group_topics)
+        return {topic for topic in topics if name_in(topic) != topic}
+
     def keys_in(self, topics: Collection[str]) -> Iterator[OffsetKey]:
         """Yield the keys of all groups' offsets in these topics."""
         for group_id, group_topics in self._groups.items():
@@ -385,6 +392,15 @@ class OffsetStore:
         for table in (self.committed, *self._transactions.values()):
             candidates |= dict.fromkeys(table.keys_of_deleted(self.deleted_topics, topics))
         return [key for key in candidates if self.must_remove(key)]
+
+    def unobstructed_displaced_keys(self) -> list[OffsetKey]:
+        """Return the keys of the displaced offsets whose move back would overwrite no visible offset.
+
+        A visible offset may belong to a newer topic of the name, which this broker's view does not show yet.
+        """
+        aliases = self.committed.aliases()
+        keys = self.committed.keys_in(aliases) if aliases else ()
+        return [key for key in keys if self.visible(key._replace(topic=name_in(key.topic))) is None]
 
     def must_remove(self, key: OffsetKey) -> bool:
         """Whether a key needs a tombstone because its topic is deleted.

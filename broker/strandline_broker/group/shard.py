@@ -903,13 +903,19 @@ class GroupShard:
     ) -> Effects:
         """Hide the offsets of deleted topics immediately, and start to remove those that no undelete can bring back.
 
+        The displaced offsets of undeleted topics start to move back too. A shard that was just loaded may have missed the
+        undelete, which can also have happened in the source of a restore.
+
         `deleted` replaces the argument of the previous call, so it must describe all deleted topics. `topics` names those
         whose offsets need to be searched for now. None searches the offsets of all topics.
         """
         out = self._outbox(now_ms)
         self._offsets.set_deleted_topics(deleted)
-        self._keys_of_deleted_topics.extend(self._offsets.keys_of_deleted(topics))
-        if aliases := displaced_offsets.current_aliases(topics or (), self._groups.cluster):
+        if deleted.ids or deleted.names:
+            self._keys_of_deleted_topics.extend(self._offsets.keys_of_deleted(topics))
+        if topics is None:
+            self._keys_of_deleted_topics.extend(self._offsets.unobstructed_displaced_keys())
+        elif aliases := displaced_offsets.current_aliases(topics, self._groups.cluster):
             self._keys_of_deleted_topics.extend(self._offsets.committed.keys_in(aliases))
         self._remove_offsets_of_deleted_topics(out)
         return self._finish(out)

@@ -180,6 +180,45 @@ async def test_a_displaced_offset_is_served_before_it_is_moved_back(tmp_path, mo
         assert (await fetch_offset(three), (await shard(three)).offset_count) == (5, 2)
 
 
+@pytest.mark.parametrize("grace", ["30d", "1s"])
+async def test_a_new_coordinator_moves_a_displaced_offset_back_before_its_first_sweep(
+    tmp_path, monkeypatch, grace
+):
+    async with trio(tmp_path) as three:
+        await create(three, "t")
+        await commit(three, 4)
+        await delete(three, "t")
+        (old_id,) = three.brokers[0].view.hidden_topics
+        await create(three, "t", grace=grace)
+        await commit(three, 0)
+        await delete(three, "t")
+        with monkeypatch.context() as patch:
+            patch.setattr(displaced_offsets, "bring_back", lambda *_: True)
+            await undelete(three, "t", old_id)
+            await asyncio.sleep(5)
+        await restart_coordinator(three)
+        await asyncio.sleep(1)
+        assert await fetch_offset(three) == 4
+        assert (await shard(three)).offset_count == (2 if grace == "30d" else 1)
+
+
+async def test_a_restore_lists_the_displaced_offset_of_a_topic_that_was_undeleted_after_the_point(tmp_path):
+    async with source(tmp_path) as cluster:
+        await create(cluster.three, "t")
+        await cluster.write("t", b"read", b"unread")
+        await cluster.commit_offset("t", 1)
+        await cluster.take_point()
+        await delete(cluster.three, "t")
+        (old_id,) = cluster.three.brokers[0].view.hidden_topics
+        await create(cluster.three, "t")
+        await cluster.commit_offset("t", 0)
+        await cluster.take_point()
+        await delete(cluster.three, "t")
+        await undelete(cluster.three, "t", old_id)
+        await asyncio.sleep(5)
+        assert (await cluster.restore()).offsets == {("t", 0): 1}
+
+
 async def test_a_purge_removes_a_displaced_offset(tmp_path):
     async with deleted_topic(tmp_path, grace="8s") as three:
         await create(three, "t")
