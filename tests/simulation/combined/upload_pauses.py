@@ -13,6 +13,7 @@ from strandline_cluster.model import TOPIC
 from strandline_cluster.stores.store import StoreError
 
 _OFF_AND_ON = {"remote.storage.enable": ("false", "true"), "remote.log.copy.disable": ("true", "false")}
+_LOCAL_LIMIT = "local.retention.bytes"
 _RETRY_S = 0.25
 
 
@@ -39,15 +40,22 @@ class UploadPauses(LastingFeature):
     async def _pause(self, details: dict[str, Any]) -> None:
         topic, setting = details["topic"], details["setting"]
         off, on = _OFF_AND_ON[setting]
-        await self._configure(topic, setting, off)
+        paused, resumed = {setting: off}, {setting: on}
+        config = next(plan.config for plan in self.world.schedule.topics if plan.name == topic)
+        if setting == "remote.log.copy.disable" and _LOCAL_LIMIT in config:
+            # The controller rejects this setting for a topic with a local limit.
+            paused[_LOCAL_LIMIT], resumed[_LOCAL_LIMIT] = "-2", config[_LOCAL_LIMIT]
+        await self._configure(topic, paused)
         self.journal.count("uploads paused")
         await asyncio.sleep(details["lasts"])
-        await self._configure(topic, setting, on)
+        await self._configure(topic, resumed)
 
-    async def _configure(self, topic: str, setting: str, value: str) -> None:
+    async def _configure(self, topic: str, config: dict[str, str]) -> None:
         store = self.world.cluster.admin_store()
-        operations = [{"op": "add", "path": f"/spec/config/{setting}", "value": value}]
-        self.journal.event(f"{topic} gets {setting}={value}")
+        operations = [
+            {"op": "add", "path": f"/spec/config/{name}", "value": value} for name, value in config.items()
+        ]
+        self.journal.event(f"{topic} gets {config}")
         while True:
             with contextlib.suppress(StoreError):
                 uid = (await store.get(TOPIC, topic))["metadata"]["uid"]
