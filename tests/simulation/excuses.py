@@ -278,6 +278,28 @@ class Excuse(Enum):
         "a disaster before the first [restore point](../../docs/design/backup.md)",
         can_hide_loss=True,
     )
+    LAG_LIMITS_RESTORE = Terms(
+        "A restore to a point returns to a cut that is up to a minute older, or stalls, if a lagging partition "
+        "may split a transaction.",
+        "[lagging partitions](../../docs/design/backup.md#lagging-partitions)",
+        can_hide_loss=True,
+    )
+    UNCOVERED_PARTITION = Terms(
+        "A restore to a point splits a transaction in a topic that was deleted or not uploaded during that point "
+        "or its tails. Without tails, it may also do so in a partition that its report names.",
+        "partitions that a [point does not cover](../../docs/design/backup.md#restore-points)",
+        can_hide_loss=True,
+    )
+    OFFLINE_TOPIC_LAGS = Terms(
+        "A restore loses more than 15 s of a topic whose only replica is stopped.",
+        "[lagging partitions](../../docs/design/backup.md#lagging-partitions)",
+        can_hide_loss=True,
+    )
+    STALE_CLASSIC_ASSIGNMENT = Terms(
+        "A partition of the deletable topic has no owner while all members use the classic protocol.",
+        "simulated consumers, which do not rejoin when the metadata changes",
+        can_hide_loss=False,
+    )
 
     @property
     def counter(self) -> str:

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from tests.simulation.batch import COUNTED_FAULTS, Result
 from tests.simulation.chain_ends import CHAIN_ENDED
+from tests.simulation.combined.lost_cluster import LOST_TIME
 from tests.simulation.combined.mode import COMBINED_COUNTS
-from tests.simulation.combined.points import LOST_TIME
 from tests.simulation.combined.tails import Tails
 from tests.simulation.mirroring.schedule import COUNTS as MIRROR_COUNTS
 

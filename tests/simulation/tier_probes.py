@@ -11,12 +11,19 @@ from typing import TYPE_CHECKING
 
 from tests.harness.brokers.partition_probes import probed
 from tests.harness.mutation.patching import Patch, patched
+from tests.simulation.excuses import Excuse
 from tests.simulation.faults import CLOCK_OFF_MS
 from tests.simulation.probes import read_batches
 from tests.virtual.loop import current_process
 
 from strandline_broker.log.housekeeping import retention
-from strandline_broker.log.names import parse_log_directory
+from strandline_broker.log.names import (
+    LOG_SUFFIX,
+    hidden_log_key,
+    log_directory,
+    parse_log_directory,
+    split_name,
+)
 from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.probe import PartitionProbe
 from strandline_broker.seams.clock import MAX_DEVIATION_MS
@@ -178,17 +185,44 @@ class TierProbes(PartitionProbe):
         self._compare(name)
 
     def _compare(self, name: TopicPartition) -> None:
-        truth = self.ledger.truth(name)
+        ledger = self.ledger
+        truth = ledger.truth(name)
         newest_epoch = truth.name.leader_epoch if truth else 0
+        bucket_end = max(truth.end_offset if truth else 0, ledger.journal.log_starts[name])
+        for node, partition in self._open_replicas(name):
+            start = partition.log.start_offset
+            is_newest_leader = partition.is_leader and partition.leader_epoch >= newest_epoch
+            # A replica may have relied on a manifest that has vanished since. Another one must then have the records.
+            may_have_relied = not is_newest_leader and bucket_end < start <= ledger.end_of_vanished_manifests(
+                name
+            )
+            if may_have_relied and self._has_in_sync_copy(name, bucket_end):
+                ledger.journal.excuse(Excuse.VANISHED_MANIFEST)
+            else:
+                ledger.begins_here(name, start, node.host)
+
+    def _open_replicas(self, name: TopicPartition) -> Iterator[tuple[Node, Partition]]:
+        topic_key = self.ledger.journal.topic_key(name[0])
         for node in self.cluster.nodes:
             if node.ready and node.broker is not None:
-                partition = node.broker.replicas.find_for_broker(
-                    self.ledger.journal.topic_key(name[0]), name[1]
-                )
-                if partition is None or partition.tier is None or partition.log.failed:
-                    continue
-                # A replica may have relied on a manifest that has vanished since. The newest leader must have the records.
-                start = partition.log.start_offset
-                is_newest_leader = partition.is_leader and partition.leader_epoch >= newest_epoch
-                if is_newest_leader or start > self.ledger.end_of_vanished_manifests(name):
-                    self.ledger.begins_here(name, start, node.host)
+                partition = node.broker.replicas.find_for_broker(topic_key, name[1])
+                if partition is not None and partition.tier is not None and not partition.log.failed:
+                    yield node, partition
+
+    def _has_in_sync_copy(self, name: TopicPartition, offset: int) -> bool:
+        """Return whether the log of an in-sync replica begins at or before `offset`. Its broker need not be running."""
+        for part in self.cluster.partition_sets():
+            if self.ledger.journal.label(part.topic_name, part.topic_id.bytes) == name[0]:
+                key = (part.topic_name, name[1])
+                directory = log_directory(*(hidden_log_key(*key, part.topic_id) if part.deleting else key))
+                nodes = map(self.cluster.node, part.partitions[name[1]].isr_ids)
+                return any(base <= offset for node in nodes for base in _base_offsets(node, directory))
+        return False
+
+
+def _base_offsets(node: Node, directory: str) -> Iterator[int]:
+    """Yield the base offsets of the segments that a node's volume has in a log's directory."""
+    for path, _ in node.disk.files():
+        parent, _, file = path.rpartition("/")
+        if parent.rpartition("/")[2] == directory and file.endswith(LOG_SUFFIX):
+            yield split_name(file)[0]

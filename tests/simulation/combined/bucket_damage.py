@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from tests.simulation.bucket import short
 from tests.simulation.combined.feature import Action, Draft, Feature, LivePartition, World
+from tests.simulation.excuses import Excuse
 from tests.simulation.faults import USUAL_CAPACITY
 from tests.simulation.schedule import TopicPlan
 from tests.virtual.loop import current_process
@@ -138,8 +139,8 @@ class BucketDamage(Feature):
             if log.directory.rpartition("/")[2] == f"{KEPT}-0" and log.tier is not None:
                 end = log.segments[count].base_offset
                 # A full volume does not wait for the last check, but it must keep a guarded range.
-                if not (is_urgent and end <= log.tier.guarded_from and self._is_volume_full()):
-                    self._check_deletion(end, log.tier.log_start)
+                may_skip_check = is_urgent and end <= log.tier.guarded_from and self._is_volume_full()
+                self._check_deletion(end, log.tier.log_start, may_skip_check=may_skip_check)
             return remove_first(log, count, is_urgent=is_urgent)
 
         return [(retention, "_remove_first", watched), (scrub, "FRESH_S", 0.0), *self._misreads.patches()]
@@ -214,11 +215,14 @@ class BucketDamage(Feature):
                 entry is not None
                 and any(replica.log.start_offset > entry.start_offset for replica in replicas)
             ):
-                self.journal.event(f"{short(key)} is put back")
-                del self._bucket.damaged[key]
+                self._put_back(key)
         for key in [key for key in self._bucket.damaged if self._is_only_description(key)]:
-            self.journal.event(f"{short(key)} is put back")
-            del self._bucket.damaged[key]
+            self._put_back(key)
+
+    def _put_back(self, key: str) -> None:
+        self.journal.event(f"{short(key)} is put back")
+        self.journal.excuse(Excuse.OBJECT_NOT_REPAIRED)
+        del self._bucket.damaged[key]
 
     def _is_only_description(self, key: str) -> bool:
         """Whether this is a manifest that its leader can no longer write again, and that no successor can rebuild.
@@ -258,10 +262,14 @@ class BucketDamage(Feature):
             node.process is current_process() and node.disk.capacity < USUAL_CAPACITY for node in nodes
         )
 
-    def _check_deletion(self, end: int, log_start: int) -> None:
+    def _check_deletion(self, end: int, log_start: int, *, may_skip_check: bool) -> None:
         for key in self._unrepaired():
             entry = self._entries.get(key)
-            if entry is not None and max(entry.start_offset, log_start) < min(end, entry.end_offset):
+            if entry is None or max(entry.start_offset, log_start) >= min(end, entry.end_offset):
+                continue
+            if may_skip_check:
+                self.journal.excuse(Excuse.FULL_VOLUME_DELETES_COPY)
+            else:
                 self.journal.violation("good copy deleted", f"retention deletes the records of {short(key)}")
 
     def pending(self) -> Iterator[Finding]:

@@ -3,11 +3,12 @@
 import asyncio
 import random
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from tests.simulation import messages
 from tests.simulation.combined.feature import Action, Draft, Feature, World
+from tests.simulation.excuses import Excuse
 from tests.simulation.frames import ChannelClosed
 
 from strandline_cluster.bucket.flush import (
@@ -43,12 +44,20 @@ _COMMIT_ATTEMPTS = 3
 _FINAL_TIMEOUT_S = 120.0
 
 
-def _skippable(part: PartitionSet) -> list[tuple[UUID, int]]:
+def _skippable(part: PartitionSet) -> dict[tuple[UUID, int], Excuse]:
     """Return the offline partitions of a deleted topic, and all partitions of a topic whose uploads are off."""
     if is_opted_out(part.config):
-        return [(part.topic_id, index) for index in range(len(part.partitions))]
+        return {(part.topic_id, index): Excuse.FLUSH_OMITS_RECORDS for index in range(len(part.partitions))}
     states = enumerate(part.partitions if part.deleting else ())
-    return [(part.topic_id, index) for index, state in states if state.leader == NO_LEADER]
+    offline = [(part.topic_id, index) for index, state in states if state.leader == NO_LEADER]
+    return dict.fromkeys(offline, Excuse.FLUSH_OMITS_DELETED_TOPIC)
+
+
+class _Skippable(NamedTuple):
+    """When a flush could last skip a partition, and why."""
+
+    at: float
+    excuse: Excuse
 
 
 class Flush(Feature):
@@ -64,8 +73,7 @@ class Flush(Feature):
         self._last_offset = self._committed = 0
         # The time of each request, and the offset that was committed by then.
         self._requests: dict[str, tuple[float, int]] = {}
-        # When each partition was last seen opted out, or hidden and offline. A flush skips such partitions.
-        self._skippable_at: dict[tuple[UUID, int], float] = {}
+        self._last_skippable: dict[tuple[UUID, int], _Skippable] = {}
 
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
@@ -122,7 +130,8 @@ class Flush(Feature):
         if kind == PARTITION_SET:
             for obj in (old, new):
                 if obj is not None:
-                    self._skippable_at |= dict.fromkeys(_skippable(PartitionSet.from_object(obj)), now)
+                    for key, excuse in _skippable(PartitionSet.from_object(obj)).items():
+                        self._last_skippable[key] = _Skippable(now, excuse)
         elif kind == CLUSTER and new is not None and (request := request_of(Cluster.from_object(new))):
             self._requests.setdefault(request, (now, self._committed))
         elif kind == CLUSTER_STATE and old is not None and new is not None:
@@ -135,15 +144,18 @@ class Flush(Feature):
 
     def _missing(self, flush: FlushState) -> Iterator[str]:
         requested_at, offset = self._requests[flush.request]
-        for part, log in self._uploaded_logs():
-            key = (part.topic_id, log[1])
-            if key in _skippable(part) or self._skippable_at.get(key, -1.0) >= requested_at:
-                continue
+        for part, log in self._logs():
             acks = [ack.offset for ack, _ in self.world.history.acknowledged(log) if ack.at < requested_at]
             manifest = self.world.tiers.ledger.truth(log)
-            end = max(manifest.upload_from if manifest else 0, self.journal.delete_requests[log])
+            end = manifest.upload_from if manifest else 0
             self.journal.count("flushed records checked", len(acks))
-            if acks and end <= acks[-1]:
+            if not acks or acks[-1] < end:
+                continue
+            if acks[-1] < self.journal.delete_requests[log]:
+                self.journal.excuse(Excuse.FLUSH_OMITS_RECORDS)
+            elif excuse := self._excuse_for_skipping(part, log[1], requested_at):
+                self.journal.excuse(excuse)
+            else:
                 yield f"{log} ({part.topic_id}) is uploaded to {end}, and offset {acks[-1]} was acknowledged"
         if offset:
             self.journal.count("flushed offsets checked")
@@ -155,11 +167,18 @@ class Flush(Feature):
         if recorded is None or recorded.completed_at_ms != flush.completed_at_ms:
             yield f"the cluster record has {recorded}"
 
-    def _uploaded_logs(self) -> Iterator[tuple[PartitionSet, tuple[str, int]]]:
-        """Yield the slice and log of every partition that is uploaded and not purged."""
+    def _excuse_for_skipping(self, part: PartitionSet, index: int, requested_at: float) -> Excuse | None:
+        """Return why a flush could skip a partition at some time since its request, if it could."""
+        last = self._last_skippable.get((part.topic_id, index))
+        if last is not None and last.at >= requested_at:
+            return last.excuse
+        return _skippable(part).get((part.topic_id, index))
+
+    def _logs(self) -> Iterator[tuple[PartitionSet, tuple[str, int]]]:
+        """Yield the slice and log of every partition that is not purged."""
         for part in self.world.cluster.partition_sets():
             label = self.journal.label(part.topic_name, part.topic_id.bytes)
-            if label not in self.journal.purged and not is_opted_out(part.config):
+            if label not in self.journal.purged:
                 yield from ((part, (label, index)) for index in range(len(part.partitions)))
 
     def _newest(self, suffix: str) -> list[bytes]:
@@ -197,8 +216,10 @@ class Flush(Feature):
             self.journal.count("quiescent flushes")
             ends = [
                 (part.topic_id, log[1], manifest.upload_from)
-                for part, log in self._uploaded_logs()
-                if not part.deleting and (manifest := self.world.tiers.ledger.truth(log)) is not None
+                for part, log in self._logs()
+                if not part.deleting
+                and not is_opted_out(part.config)
+                and (manifest := self.world.tiers.ledger.truth(log)) is not None
             ]
             if contents_digest(ends, self._snapshots()) != status.flush.contents:
                 self.journal.violation("flush digest differs", f"the bucket has {ends}")

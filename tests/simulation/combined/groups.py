@@ -1,6 +1,7 @@
 """One group whose members use both protocols, so it is converted back and forth. A partition must have one owner."""
 
 import asyncio
+import itertools
 import random
 import struct
 from collections import defaultdict
@@ -9,6 +10,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from tests.simulation import messages
 from tests.simulation.combined.feature import Action, Draft, Feature, World
+from tests.simulation.combined.views import labels_in_views
+from tests.simulation.excuses import Excuse
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.schedule import Step
 
@@ -53,6 +56,8 @@ class Commit(NamedTuple):
     owned_since: float
     sent: float
     acknowledged: float
+    is_topic_recreated: bool
+    """Whether several topics had had the partition's name by then."""
 
 
 class RequestFailedError(Exception):
@@ -70,7 +75,7 @@ class Member:
         self._topics = [topic.name for topic in world.schedule.topics]
         self._commits = commits
         self._coordinator = -1
-        self._is_classic = self._must_join = False
+        self.is_classic = self._must_join = False
         self._id, self._epoch = "", 0
         self._reported: list[dict[str, Any]] = []
 
@@ -78,9 +83,9 @@ class Member:
         """Take part in the group until the run ends. With `stays_classic`, keep one protocol and never leave."""
         client, rng = self.client, self.client.rng
         while True:
-            self._is_classic = rng.random() < 0.4 if stays_classic is None else stays_classic
+            self.is_classic = rng.random() < 0.4 if stays_classic is None else stays_classic
             self._forget()
-            self._id = "" if self._is_classic else f"{client.name}-{rng.getrandbits(32):x}"
+            self._id = "" if self.is_classic else f"{client.name}-{rng.getrandbits(32):x}"
             leave_at = client.loop.time() + rng.uniform(5, 25)
             while client.stopping or stays_classic is not None or client.loop.time() < leave_at:
                 await self._attempt(self._poll())
@@ -105,7 +110,7 @@ class Member:
         if error in _FENCED:
             self.client.journal.count("group members fenced")
             self._forget()
-            self._id = "" if self._is_classic else self._id
+            self._id = "" if self.is_classic else self._id
         elif error in _OUTDATED:
             self._must_join = True
         elif error in _UNAVAILABLE:
@@ -129,7 +134,7 @@ class Member:
         return cold.decode_response(key, version, data)[1]
 
     async def _poll(self) -> None:
-        if not self._is_classic:
+        if not self.is_classic:
             await self._heartbeat()
         elif self._must_join:
             await self._join()
@@ -167,9 +172,7 @@ class Member:
 
     def _own(self, partitions: Iterable[TopicPartition]) -> None:
         now = self.client.loop.time()
-        # A commit names its topic, so it cannot tell a deleted topic from its successor.
-        kept = (one for one in partitions if one[0] and one[0] not in self.client.journal.deletable)
-        self.owned = {partition: self.owned.get(partition, now) for partition in kept}
+        self.owned = {partition: self.owned.get(partition, now) for partition in partitions if partition[0]}
 
     async def _join(self) -> None:
         self.owned = {}
@@ -207,29 +210,36 @@ class Member:
         attempts = {
             partition: self._world.history.add_commit(GROUP, partition, position, sent) for partition in owned
         }
+        labels = {name: labels_in_views(self._world, name) for name in client.journal.deletable}
         offset = {"committed_offset": position, "committed_metadata": ""}
         topics = [
             {"name": topic, "partitions": [{"partition_index": index, **offset}]} for topic, index in owned
         ]
         response = await self._ask(
             ApiKey.OFFSET_COMMIT,
-            7 if self._is_classic else 9,
+            7 if self.is_classic else 9,
             member_id=self._id,
             generation_id_or_member_epoch=self._epoch,
             topics=topics,
         )
         for topic in response.topics:
             for row in topic.partitions:
+                if topic.name in labels and row.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                    continue
                 self._check(row.error_code)
-                partition = topic.name, row.partition_index
-                attempts[partition].acknowledged_at = client.loop.time()
+                partition, now = (topic.name, row.partition_index), client.loop.time()
+                attempts[partition].acknowledged_at = now
+                if topic.name in labels:
+                    reachable = labels[topic.name] | labels_in_views(self._world, topic.name)
+                    attempts[partition].topic_label = reachable.pop() if len(reachable) == 1 else ""
+                is_recreated = client.journal.is_recreated(topic.name)
                 self._commits[partition].append(
-                    Commit(client.name, owned[partition], sent, client.loop.time())
+                    Commit(client.name, owned[partition], sent, now, is_recreated)
                 )
-        client.journal.count("classic commits" if self._is_classic else "consumer protocol commits")
+        client.journal.count("classic commits" if self.is_classic else "consumer protocol commits")
 
     async def _leave(self) -> None:
-        if self._is_classic:
+        if self.is_classic:
             await self._ask(ApiKey.LEAVE_GROUP, 2, member_id=self._id)
         else:
             await self._ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, member_id=self._id, member_epoch=-1)
@@ -331,28 +341,45 @@ class Groups(Feature):
 
     def pending(self) -> Iterator[Finding]:
         """Every partition must get exactly one owner."""
-        for topic in self.world.schedule.topics if self._members else ():
-            for index in range(0 if topic.name in self.journal.deletable else topic.partitions):
-                owners = [
-                    member.client.name for member in self._members if (topic.name, index) in member.owned
-                ]
-                if len(owners) != 1:
-                    yield "group does not settle", f"{topic.name}-{index} is owned by {owners}"
+        for partition, owners in self._unsettled():
+            if not self._may_lack_owner(partition, owners):
+                yield "group does not settle", f"{partition[0]}-{partition[1]} is owned by {owners}"
+
+    def _unsettled(self) -> Iterator[tuple[TopicPartition, list[str]]]:
+        """Yield each partition that does not have exactly one owner, with its owners."""
+        if not self._members:
+            return
+        deletable = self.journal.deletable
+        topics = (topic for topic in self.world.schedule.topics if topic.name not in deletable)
+        partitions = [(topic.name, index) for topic in topics for index in range(topic.partitions)]
+        partitions += (partition.name for partition in self.world.live_partitions(deletable))
+        for partition in partitions:
+            owners = [member.client.name for member in self._members if partition in member.owned]
+            if len(owners) != 1:
+                yield partition, owners
+
+    def _may_lack_owner(self, partition: TopicPartition, owners: list[str]) -> bool:
+        """Return whether a member has assigned the partitions, and may have done so while this topic was deleted."""
+        is_classic_group = all(member.is_classic for member in self._members)
+        return not owners and is_classic_group and partition[0] in self.journal.deletable
 
     async def inspect(self) -> None:
         """Stop the commits, so that a flush can find the cluster quiescent."""
         for member in self._members:
             member.is_idle = True
+        if any(self._may_lack_owner(partition, owners) for partition, owners in self._unsettled()):
+            self.journal.excuse(Excuse.STALE_CLASSIC_ASSIGNMENT)
 
     def check(self) -> Iterator[Finding]:
         """No member may commit for a partition for which another member has committed since it received it."""
         for partition, commits in self._commits.items():
-            for late in commits:
-                for other in commits:
-                    if (
-                        other.member != late.member
-                        and late.owned_since < other.sent
-                        and other.acknowledged < late.sent
-                    ):
-                        yield "two owners", f"{partition}: {late} after {other}"
-                        return
+            for late, other in itertools.product(commits, repeat=2):
+                is_overtaken = late.owned_since < other.sent and other.acknowledged < late.sent
+                if other.member == late.member or not is_overtaken:
+                    continue
+                # A commit names its topic, so the two members may own partitions of different topics.
+                if late.is_topic_recreated:
+                    self.journal.excuse(Excuse.RECREATED_TOPIC_OFFSETS)
+                    continue
+                yield "two owners", f"{partition}: {late} after {other}"
+                return

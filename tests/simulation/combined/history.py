@@ -15,6 +15,11 @@ from strandline_tiered.formats.keys import PointName
 from strandline_tiered.tails.tail import TailHead
 
 
+def partition_of(log: TopicPartition) -> TopicPartition:
+    """Return the partition of a log as clients name it, such as `("d", 0)` for `("d#2", 0)`."""
+    return log[0].partition("#")[0], log[1]
+
+
 class Outcome(Enum):
     """What the client knows about the end of its transaction."""
 
@@ -52,6 +57,8 @@ class Write:
     tombstone: bool
     partition: TopicPartition
     ack: Ack | None = None
+    appended_at: list[tuple[TopicPartition, int]] = field(default_factory=list)
+    """For a tombstone, each log and offset at which a leader appended it. An election may have truncated it there."""
 
     @property
     def value(self) -> bytes | None:
@@ -88,7 +95,7 @@ class Replay:
     @property
     def partition(self) -> TopicPartition:
         """The partition as clients name it."""
-        return self.log[0].partition("#")[0], self.log[1]
+        return partition_of(self.log)
 
 
 @dataclass
@@ -100,6 +107,8 @@ class OffsetCommit:
     acknowledged_at: float = math.inf
     transaction_confirmed_at: float = math.inf
     """An offset in a transaction has this time instead of `acknowledged_at`, because a flush may precede its marker."""
+    topic_label: str = ""
+    """In a deletable topic, the label of the topic that took the commit. It is empty if that is unknown."""
 
 
 GroupPartition = tuple[str, TopicPartition]
@@ -141,7 +150,13 @@ class History:
         self.tails: dict[PointName, TailHead] = {}
         """Every tail that was ever stored."""
         self.covering_tails: dict[TopicPartition, PointName] = {}
-        """By topic name and index, the highest tail that was ever stored in which a partition did not lag."""
+        """For each log, the highest tail that was ever stored in which it did not lag."""
+        self.covered_logs: dict[PointName, set[TopicPartition]] = {}
+        """Every point that was ever stored, with the logs that it covers."""
+        self.left_out: dict[PointName, set[str]] = defaultdict(set)
+        """For each attempt, the labels of the topics that a broker saw as deleted or not uploaded during it."""
+        self.deleted_until: dict[str, float] = {}
+        """By label, when a topic was last undeleted. The time is infinite while the topic is deleted."""
         self.announced_tail_at = -math.inf
         """When the highest tail that was ever announced had been taken."""
 

@@ -20,7 +20,8 @@ from tests.harness.share.share_client import start_offsets
 from tests.harness.tiered.bucket_objects import verify_segment
 from tests.simulation.combined import checks
 from tests.simulation.combined.feature import Feature, World
-from tests.simulation.combined.history import GroupPartition, Replay
+from tests.simulation.combined.history import GroupPartition, Replay, partition_of
+from tests.simulation.combined.restored_offsets import check_group_offsets
 from tests.simulation.combined.share_history import check_restored_start_offsets
 from tests.virtual.memory_store import MemoryStore
 from tests.virtual.virtual_run import run_on_virtual_time
@@ -139,11 +140,9 @@ class Restore(Feature):
             for partition in self.world.live_partitions()
             if partition.leader is not None and partition.leader.tier is not None
         }
-        # A commit names its topic, so the offsets of a topic that can be recreated are not compared.
         self._ends = {
             log: manifest.upload_from if (manifest := self.world.tiers.ledger.truth(log)) else 0
             for log in self._expected
-            if log[0].partition("#")[0] not in self.journal.deletable
         }
         self._flushed_before = self.world.history.flushed_before
 
@@ -221,7 +220,7 @@ class Restore(Feature):
         self, broker: Broker, client: Client, plan: OffsetsPlan
     ) -> list[Finding]:
         """Describe the start offsets in the restored cluster, and compare them with the snapshot and the last flush."""
-        logs = {(label.partition("#")[0], index): (label, index) for label, index in self._expected}
+        logs = {partition_of(log): log for log in self._expected}
         # The epoch starts at the end of the restored records, before any marker that ends an open transaction.
         ends = {
             log: found.log.epochs.entries[-1][1]
@@ -258,15 +257,11 @@ class Restore(Feature):
                 restored |= {(group, partition): offset for partition, offset in offsets.items()}
         self.journal.count("offsets restored", len(restored))
         self.journal.count("offsets clamped", sum(report.clamped for report in plan.groups))
-        return list(
-            checks.check_restored_offsets(
-                history, restored, self._ends, self._flushed_before, self.journal.excuse
-            )
-        )
+        return check_group_offsets(self.journal, history, restored, self._ends, self._flushed_before)
 
     async def _consume(self, broker: Broker, client: Client, log: TopicPartition) -> None:
         """Read a restored partition with `read_committed`. No acknowledged record may be missing."""
-        topic, index = log[0].partition("#")[0], log[1]
+        topic, index = partition_of(log)
         await until(
             lambda: (
                 (one := broker.replicas.find(topic, index)) is not None

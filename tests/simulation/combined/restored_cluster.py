@@ -49,6 +49,11 @@ class RestoredCluster(NamedTuple):
     all_records: dict[TopicPartition, Sequence[Seen]]
     """The records of every partition by its topic's name, also of the topics that features have created."""
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the restore waits for the user. No broker has started then."""
+        return self.status["phase"] == "Stalled"
+
 
 async def restore_and_read(
     world: World, bucket: MemoryStore, cluster_id: UUID, target: str, as_of: str = ""

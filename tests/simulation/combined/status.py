@@ -21,6 +21,7 @@ from tests.harness.mutation.patching import Patch, patched
 from tests.simulation import messages
 from tests.simulation.combined.coordinator_canaries import CANARIES, CANARY, Canary
 from tests.simulation.combined.feature import Action, Draft, Feature, World
+from tests.simulation.excuses import Excuse
 from tests.simulation.fetch_errors import check_fetch_error
 from tests.simulation.frames import ChannelClosed
 
@@ -68,6 +69,8 @@ _OUTAGE_S = FAILING_S + 8
 _PROBE_INTERVAL_S = 2.0
 _STALE_METADATA_S = 1.5 * _PROBE_INTERVAL_S
 """A probe uses the metadata of the previous one, so the first probe after a recovery fails although the status is true."""
+_MISSED_ELECTION_S = 20.0
+"""How long a canary may use an old leader because its Metadata requests fail. It retries them without a pause."""
 _SHORTENED_LIST = re.compile(r"-\d+ and \d+ more")
 """The end of a list of failing partitions that is too long for a message."""
 _ERROR_OF_AN_API = re.compile(r"brokers? [^:]*: \w+ requests fail with")
@@ -92,6 +95,7 @@ class Status(Feature):
         # When each request, by its API and partition, began to fail without interruption.
         self._failing_since: dict[tuple[str, TopicPartition], float] = {}
         self._named_at: dict[tuple[str, TopicPartition], float] = {}
+        self._outdated_since: dict[tuple[str, TopicPartition], float] = {}
         self._judged: set[tuple[str, TopicPartition]] = set()
         self._oldest: dict[TopicPartition, int] = {}
         steps = world.schedule.steps
@@ -226,11 +230,21 @@ class Status(Feature):
             if (leader := client.leader(partition)) is not None:
                 with contextlib.suppress(ChannelClosed):
                     succeeded = await probe(client, partition, leader)
-            if succeeded or not self._has_missed_election(client, partition):
-                self._judge((api, partition), succeeded=succeeded)
+            is_outdated = self._may_use_old_leader(client, (api, partition))
+            self._judge((api, partition), succeeded=succeeded, is_outdated=is_outdated)
             if not succeeded:
                 await client.refresh()
+                while self._may_use_old_leader(client, (api, partition)):
+                    await client.refresh()
             await asyncio.sleep(_PROBE_INTERVAL_S)
+
+    def _may_use_old_leader(self, client: SimClient, request: tuple[str, TopicPartition]) -> bool:
+        """Return whether a canary has recently missed an election, and note when that began."""
+        if not self._has_missed_election(client, request[1]):
+            self._outdated_since.pop(request, None)
+            return False
+        now = client.loop.time()
+        return now - self._outdated_since.setdefault(request, now) < _MISSED_ELECTION_S
 
     def _has_missed_election(self, client: SimClient, partition: TopicPartition) -> bool:
         """Return whether a canary uses an old leader because its last Metadata request failed."""
@@ -310,27 +324,37 @@ class Status(Feature):
         # `Ready` shows only the first cause. Each of the others has a condition or an entry of its own.
         entries = [*status["conditions"], *status.get("problems", ())]
         text = " ".join(entry["message"] for entry in entries)
-        return any(f"{topic}-" in text for topic in canary.topics) or bool(_SHORTENED_LIST.search(text))
+        if any(f"{topic}-" in text for topic in canary.topics):
+            return True
+        if _SHORTENED_LIST.search(text):
+            self.journal.excuse(Excuse.SHORTENED_STATUS_LIST)
+            return True
+        return False
 
     # -- the check --
 
-    def _judge(self, request: tuple[str, TopicPartition], *, succeeded: bool) -> None:
+    def _judge(self, request: tuple[str, TopicPartition], *, succeeded: bool, is_outdated: bool) -> None:
         cluster = self.world.cluster
         has_controller = any(
             host.process is not None and not host.process.paused for host in cluster.controllers
         )
+        now = cluster.loop.time()
         # No status can be written without a controller and the store.
         if succeeded or cluster.store_faults.away or not has_controller:
-            self._failing_since.pop(request, None)
+            failing_s = now - self._failing_since.pop(request, now)
             self._judged.discard(request)
+            if not succeeded and failing_s >= FAILING_S and not self._is_named(*request):
+                self.journal.excuse(Excuse.STALE_STATUS)
             return
-        now = cluster.loop.time()
         failing_s = now - self._failing_since.setdefault(request, now)
         if failing_s >= FAILING_S - _STALE_METADATA_S and self._is_named(*request):
             self._named_at[request] = now
         if failing_s < FAILING_S:
             return
-        if now - self._named_at.get(request, 0.0) > _STALE_METADATA_S:
+        is_unnamed = now - self._named_at.get(request, 0.0) > _STALE_METADATA_S
+        if is_unnamed and is_outdated:
+            self.journal.excuse(Excuse.CANARY_MISSED_ELECTION)
+        elif is_unnamed:
             shown = self._ready_condition(request[1][0])["message"]
             self.journal.violation(
                 RULE, f"{request[0]} has failed on {request[1]} for {failing_s:.0f} s: {shown}"

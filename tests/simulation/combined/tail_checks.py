@@ -1,10 +1,10 @@
-"""What a restore with tails must return in addition to the records, as pure functions. `points.py` runs the restore."""
+"""What a restore with tails must return in addition to the records, as pure functions."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from tests.simulation.combined.history import GroupPartition, History
+from tests.simulation.combined.history import GroupPartition, History, Promise, partition_of
 
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding
@@ -28,17 +28,18 @@ def commits_until(history: History, cut_at: float) -> History:
 
 def check_share_offsets(
     groups: Iterable[ShareGroup],
-    promised: Mapping[GroupPartition, int],
+    promise: Promise,
     restored: Mapping[GroupPartition, int],
     ends: Mapping[TopicPartition, int],
 ) -> Iterator[Finding]:
-    """Check that each start offset lies between the promised one and the log end. A reset may have lowered it."""
+    """Check that each start offset lies between the promised one and the log end. A reset during the cut may lower it."""
     for group in groups:
         for log, end in ends.items():
-            least = min(promised.get((group.name, log), -1), end)
-            if (reset := group.history.resets.get(log)) is not None:
+            least = min(promise.share_offsets.get((group.name, log), -1), end)
+            reset = group.history.resets.get(log)
+            if reset is not None and reset.began_at <= promise.cut_at and reset.ended_at >= promise.at:
                 least = min(least, reset.offset)
-            offset = restored.get((group.name, log), -1)
+            offset = restored.get((group.name, partition_of(log)), -1)
             text = f"share group {group.name} starts at {offset} in {log}"
             if offset < least:
                 yield "stale restored offset", f"{text}, but was at {least} before the cut"

@@ -1,6 +1,6 @@
 """Takes tails between the restore points, and checks their objects and the announced time during the whole run.
 
-`Points` loses the cluster and checks the restores, with or without tails. See docs/design/backup.md#tails.
+`Points` loses the cluster, and `LostCluster` checks the restores, with or without tails. See docs/design/backup.md#tails.
 """
 
 import random
@@ -12,6 +12,7 @@ from tests.simulation.bucket import TAIL_REQUESTS
 from tests.simulation.chain_ends import observe_chain_ends
 from tests.simulation.combined.feature import Draft, Feature, World
 from tests.simulation.combined.points import INTERVAL, SPAN, TAIL_INTERVAL, has_tails
+from tests.simulation.excuses import Excuse
 from tests.simulation.schedule import draw_step
 from tests.simulation.tiering_schedule import TIER_FAULTS
 
@@ -119,6 +120,12 @@ class Tails(Feature):
         self._check_announcement()
 
     def _note_point(self, point: Point) -> None:
+        self.world.history.covered_logs[point.name] = {
+            (self.journal.label(topic.name, topic_id.bytes), index)
+            for topic_id, topic in point.topics.items()
+            for index in range(topic.partitions)
+            if (topic_id, index) not in point.uncovered
+        }
         if self._highest_point is None or self._highest_point.name < point.name:
             self._highest_point = point
             self._check_pieces()
@@ -133,8 +140,8 @@ class Tails(Feature):
         covering = self.world.history.covering_tails
         for topic_id, index in tail.ends.keys() - tail.lagging.keys():
             if topic_id in tail.topics:
-                partition = tail.topics[topic_id].name, index
-                covering[partition] = max(covering.get(partition, _NO_NAME), tail.head.name)
+                log = self.journal.label(tail.topics[topic_id].name, topic_id.bytes), index
+                covering[log] = max(covering.get(log, _NO_NAME), tail.head.name)
 
     def _check_batches(self, key: str, name: PointName, data: bytes) -> None:
         if not self._is_on:
@@ -219,11 +226,17 @@ class Tails(Feature):
                 "tails do not resume",
                 f"the last one is {max(self._heads, default=None)}: {self._announced}",
             )
-        for key in sorted(self._bucket.objects.keys() - self._deferred_keys()):
-            name = parse_tail_key(key)
-            if name is not None and name <= self._name_at_recovery:
-                yield "tails not collected", key
-                return
+        if kept := self._obsolete_keys() - self._deferred_keys():
+            yield "tails not collected", min(kept)
+
+    async def inspect(self) -> None:
+        """Count the obsolete tails for which `pending` has not waited."""
+        if self._obsolete_keys() & self._deferred_keys():
+            self.journal.excuse(Excuse.OBSOLETE_TAIL_KEPT)
+
+    def _obsolete_keys(self) -> set[str]:
+        names = {key: parse_tail_key(key) for key in self._bucket.objects}
+        return {key for key, name in names.items() if name is not None and name <= self._name_at_recovery}
 
     def _deferred_keys(self) -> set[str]:
         """Return the objects whose deletion waits for a contest, which takes longer than a recovery may."""

@@ -10,11 +10,13 @@ unreplicated topic  A topic needs all its replicas in sync, and its producer wai
 import asyncio
 import contextlib
 import itertools
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
 from tests.simulation import messages
 from tests.simulation.combined.compaction import compacted_config
+from tests.simulation.combined.restored_records import NOT_WHOLE
+from tests.simulation.excuses import Excuse
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.transactional_producer import ProducerFenced, TransactionalProducer, TransactionFailed
 
@@ -84,13 +86,22 @@ class TroubledClients:
         """Whether no client runs."""
         return not self._running_count
 
-    def check_ledger(self, restored: RestoredCluster) -> Iterator[Finding]:
-        """Check that both of the ledger's topics have the same transactions, unless a topic did not come back."""
-        logs = [restored.all_records.get((self._prefix + topic, 0)) for topic in LEDGER]
-        if None not in logs:
-            debits, credits = ([record.value for record in log] for log in logs)  # noqa: A001 - the topic's name
-            if debits != credits:
-                yield "transaction not whole at the point", f"{debits[-3:]} and {credits[-3:]}"
+    def check_ledger(
+        self, restored: RestoredCluster, described: Collection[str] = LEDGER
+    ) -> Iterator[Finding]:
+        """Check that both of the ledger's topics have the same transactions.
+
+        `described` has the topics for which a topic manifest had been stored. Only the others may be missing.
+        """
+        topics = [self._prefix + topic for topic in LEDGER]
+        logs = (restored.all_records.get((topic, 0), ()) for topic in topics)
+        debits, credits = ([record.value for record in log] for log in logs)  # noqa: A001 - the topic's name
+        if debits == credits:
+            return
+        if any((topic, 0) not in restored.all_records and topic not in described for topic in topics):
+            self._world.journal.excuse(Excuse.MISSING_TOPIC_MANIFEST)
+        else:
+            yield NOT_WHOLE, f"{debits[-3:]} and {credits[-3:]}"
 
     async def _run(self, write: Callable[[SimClient], Awaitable[None]], client: SimClient) -> None:
         while True:

@@ -6,13 +6,12 @@ whole, or stall because of them. No topic has a single replica, because the faul
 
 import asyncio
 import random
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
-from uuid import UUID
 
 from tests.simulation.combined.feature import FIRST_STEP_S, Action, Draft, Feature, World
+from tests.simulation.combined.lost_cluster import LostCluster
 from tests.simulation.combined.points import has_tails
-from tests.simulation.combined.restored_cluster import restore_and_read
 from tests.simulation.combined.troubled_clients import (
     BACKFILL,
     EAGER,
@@ -21,8 +20,6 @@ from tests.simulation.combined.troubled_clients import (
     TroubledClients,
 )
 from tests.simulation.schedule import Step
-from tests.virtual.memory_store import DatedCopy
-from tests.virtual.seams import EPOCH_MS
 from tests.virtual.virtual_run import run_on_virtual_time
 
 if TYPE_CHECKING:
@@ -40,9 +37,7 @@ class TroublesDuringFaults(Feature):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._clients = TroubledClients(world, prefix="early-")
-        self._objects: Mapping[str, bytes] = {}
-        self._lost_at_ms = 0
-        self._cluster_id = UUID(int=0)
+        self._loss: LostCluster | None = None
 
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
@@ -66,9 +61,7 @@ class TroublesDuringFaults(Feature):
         await self._clients.create_topics(details["troubles"])
         self._clients.start(details["troubles"])
         await asyncio.sleep(details["loss_after"])
-        self._cluster_id = UUID(cluster._state().cluster_id)
-        self._objects = dict(self.world.tiers.ledger.bucket.objects)
-        self._lost_at_ms = EPOCH_MS + int(cluster.loop.time() * 1000)
+        self._loss = LostCluster(self.world, has_tails=True)
 
     def faults_ended(self) -> None:
         """Stop the clients."""
@@ -82,14 +75,12 @@ class TroublesDuringFaults(Feature):
     def check_afterwards(self) -> Iterator[Finding]:
         """Restore the copy of the bucket."""
         findings: list[Finding] = []
-        if self._objects:
-            run_on_virtual_time(self._check_restore(findings))
+        if self._loss is not None:
+            run_on_virtual_time(self._check_restore(self._loss, findings))
         yield from findings
 
-    async def _check_restore(self, findings: list[Finding]) -> None:
-        bucket = DatedCopy(self._objects, self._lost_at_ms)
-        restored = await restore_and_read(self.world, bucket, self._cluster_id, "Point")
-        # `Points` checks when a restore may stall.
-        if restored.status["phase"] == "Completed" and restored.status.get("point"):
+    async def _check_restore(self, loss: LostCluster, findings: list[Finding]) -> None:
+        restored = await loss.restore_to_point(findings)
+        if not restored.is_stalled:
             self.journal.count("ledgers restored during faults")
-            findings += self._clients.check_ledger(restored)
+            findings += self._clients.check_ledger(restored, loss.described_topics.values())

@@ -17,8 +17,9 @@ from uuid import UUID
 from tests.harness.mutation.patching import patched
 from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.combined.id_series import SERIES_SETTINGS
-from tests.simulation.combined.points import INTERVAL, SPAN, TAIL_INTERVAL, check_point, has_tails
+from tests.simulation.combined.points import INTERVAL, SPAN, TAIL_INTERVAL, has_tails
 from tests.simulation.combined.restored_cluster import RestoredCluster, restore_and_read
+from tests.simulation.combined.restored_records import check_point
 from tests.simulation.combined.troubled_clients import (
     BACKFILL,
     BACKFILL_VALUE_BYTES,
@@ -28,6 +29,7 @@ from tests.simulation.combined.troubled_clients import (
     OFFLINE,
     TroubledClients,
 )
+from tests.simulation.excuses import Excuse
 from tests.virtual.memory_store import DatedCopy
 from tests.virtual.seams import EPOCH_MS
 from tests.virtual.virtual_run import run_on_virtual_time
@@ -189,7 +191,7 @@ class TroubledTopics(Feature):
     async def _check_restore(self, disaster: Disaster, findings: list[Finding]) -> None:
         bucket = DatedCopy(disaster.objects, EPOCH_MS + int(disaster.at * 1000))
         restored = await restore_and_read(self.world, bucket, self._cluster_id, "Point")
-        if restored.status["phase"] == "Stalled":
+        if restored.is_stalled:
             findings.append(("point not restored", restored.status["message"]))
             return
         self.journal.count("restores beside troubled topics")
@@ -200,24 +202,19 @@ class TroubledTopics(Feature):
     def _check_losses(self, disaster: Disaster, restored: RestoredCluster) -> Iterator[Finding]:
         due_at = disaster.at - MAX_LOST_S
         for topic, lost_s in self._lost_s(disaster, restored).items():
-            if lost_s > MAX_LOST_S and not self._is_offline(topic):
+            if lost_s <= MAX_LOST_S:
+                continue
+            if self._is_offline(topic):
+                self.journal.excuse(Excuse.OFFLINE_TOPIC_LAGS)
+            else:
                 yield LOSES_TOO_MUCH, f"{topic} loses {lost_s:.1f} s at {disaster.at:.1f}: {disaster.status}"
         # The clients of the schedule's topics have stopped, so those topics must be complete.
         history = self.world.history
         promise = max(
             (p for p in history.promises.values() if p.at <= due_at), key=lambda promise: promise.at
         )
-        served = {
-            log: content for log, content in restored.logs.items() if log[0] not in self._excused_topics()
-        }
-        for _, text in check_point(history, promise, served):
+        for _, text in check_point(self.journal, history, promise, restored.logs):
             yield LOSES_TOO_MUCH, text
-
-    def _excused_topics(self) -> set[str]:
-        """Return the schedule's topics that are left out of tails, or that may have lost records in an election."""
-        topics = self.world.schedule.topics
-        opted_out = {topic.name for topic in topics if topic.config.get("remote.storage.enable") == "false"}
-        return opted_out | self.journal.unclean
 
     def _is_offline(self, topic: str) -> bool:
         return self._leader_of(topic) < 0

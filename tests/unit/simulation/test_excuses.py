@@ -5,9 +5,6 @@ import logging
 from types import SimpleNamespace
 
 import pytest
-from tests.simulation.combined.history import Ack, History, Outcome, Promise
-from tests.simulation.combined.points import check_point
-from tests.simulation.combined.restored_cluster import RestoredLog
 from tests.simulation.fetch_errors import check_fetch_error
 from tests.simulation.journal import Journal
 from tests.simulation.product_log import LoggedErrors
@@ -86,18 +83,3 @@ def test_a_full_disk_excuses_only_its_own_exception(error, expected):
     journal.causes.note_disk_fault(0, errno.ENOSPC)
     LoggedErrors(journal).emit(logging.makeLogRecord({"exc_info": (type(error), error, None)}))
     assert (not journal.violations) is expected
-
-
-@pytest.mark.parametrize(
-    ("topic", "outcome", "expected"),
-    [("c", Outcome.UNKNOWN, True), ("c", Outcome.ABORTED, False), ("t", Outcome.UNKNOWN, False)],
-)
-def test_a_point_may_lack_a_value_only_if_a_tombstone_may_have_deleted_it(topic, outcome, expected):
-    history, log = History(), ("c", 0)
-    writer, deleter = history.begin("writer"), history.begin("deleter")
-    writer.outcome, deleter.outcome = Outcome.COMMITTED, outcome
-    history.add_write(writer, log, b"k").ack = Ack(log, 0, 1.0)
-    history.add_write(deleter, (topic, 0), b"k", tombstone=True)
-    promise = Promise(2.0, frozenset({writer}), {})
-    findings = list(check_point(history, promise, {log: RestoredLog([], 5, is_compacted=True)}))
-    assert (not findings) is expected

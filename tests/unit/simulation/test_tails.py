@@ -5,8 +5,9 @@ from collections import Counter
 
 from tests.simulation.batch import Result
 from tests.simulation.chain_ends import CHAIN_ENDED
+from tests.simulation.combined.lost_cluster import LOST_TIME
 from tests.simulation.combined.mode import COMBINED_SEEDS, TAIL_SEEDS, draw_combined
-from tests.simulation.combined.points import LOST_TIME, SPAN, TAIL_INTERVAL
+from tests.simulation.combined.points import SPAN, TAIL_INTERVAL
 from tests.simulation.combined.tails import Tails
 from tests.simulation.modes import schedule_of
 from tests.simulation.summary import Summary
