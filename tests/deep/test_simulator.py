@@ -18,6 +18,7 @@ from tests.simulation.combined.examples import EXAMPLES
 from tests.simulation.combined.excuse_mutants import EXCUSE_MUTANTS
 from tests.simulation.combined.mode import FEATURES, fixed_schedule
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
+from tests.simulation.combined.restore_excuse_mutants import RESTORE_EXCUSE_MUTANTS
 from tests.simulation.combined.rollback_mutants import ROLLBACK_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS, start_workers
 from tests.simulation.combined.store_mutants import STORE_MUTANTS
@@ -62,6 +63,7 @@ MUTANTS_WITH_A_RULE = (
     | CALM_MUTANTS
     | COMBINED_MUTANTS
     | EXCUSE_MUTANTS
+    | RESTORE_EXCUSE_MUTANTS
     | ROLLBACK_MUTANTS
     | SHARE_MUTANTS
     | STORE_MUTANTS
@@ -78,6 +80,7 @@ MUTANT_NAMES = sorted(
         ),
         *search.sample(COMBINED_MUTANTS, in_slice=2),
         *search.sample(EXCUSE_MUTANTS, in_slice=2),
+        *search.sample(RESTORE_EXCUSE_MUTANTS, in_slice=1),
         *search.sample(SHARE_MUTANTS, in_slice=2),
         *search.sample(TAIL_MUTANTS, in_slice=1),
     }

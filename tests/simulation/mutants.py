@@ -11,6 +11,7 @@ from tests.simulation.calm.mutants import CALM_MUTANTS
 from tests.simulation.combined.bucket_mutants import BUCKET_MUTANTS
 from tests.simulation.combined.excuse_mutants import EXCUSE_MUTANTS
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
+from tests.simulation.combined.restore_excuse_mutants import RESTORE_EXCUSE_MUTANTS
 from tests.simulation.combined.rollback_mutants import ROLLBACK_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS
 from tests.simulation.combined.store_mutants import STORE_MUTANTS
@@ -283,5 +284,6 @@ MUTANTS: dict[str, Mutant] = {
     **VOLUME_MUTANTS,
     **ROLLBACK_MUTANTS,
     **EXCUSE_MUTANTS,
+    **RESTORE_EXCUSE_MUTANTS,
     **CALM_MUTANTS,
 }
