@@ -4,7 +4,7 @@ A release runs beside the previous release, and can return to it. Stored data of
 
 Code that writes something which the previous release cannot handle waits behind a *gate*, which is one comparison:
 
-    if view.format_version >= FORMAT_11:  # `world.format_version` in the controller
+    if view.format_version >= FORMAT_N:  # `world.format_version` in the controller
 
 The cluster's format version is never below `MIN_FORMAT`, so raising that constant opens the gates of that version
 permanently, and they are then deleted. The earlier constants only describe stored data, such as a stopped broker's Lease.

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 from tests.crash.transactions import read_all
 from tests.harness.cli.commands import strandline
-from tests.harness.restore.stored_clusters import below
+from tests.harness.restore.stored_clusters import below, stored_leases
 from tests.real.archives import read_archive
 from tests.real.dev_cluster import DevCluster
 
 from strandline_cluster.formats import FORMAT_VERSION
-from strandline_cluster.model import KINDS, LEASE, BrokerLease
+from strandline_cluster.model import KINDS
 from strandline_cluster.stores.sqlite_store import connect, prepare
 
 DATA = Path(__file__).with_name("data")
@@ -40,12 +40,6 @@ def write_data_dir(data_dir, files):
         prepare(database)
         database.executemany("INSERT INTO objects VALUES (?, ?, ?)", rows)
         database.execute("UPDATE counter SET version = ?", (int(files["store-version"]),))
-
-
-def stored_leases(data_dir):
-    with contextlib.closing(connect(str(data_dir / "cluster.db"))) as database:
-        rows = database.execute("SELECT body FROM objects WHERE kind = ?", (LEASE,))
-        return [BrokerLease.from_object(json.loads(body)) for (body,) in rows]
 
 
 def cluster_files(version, directory):

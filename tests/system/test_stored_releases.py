@@ -11,10 +11,10 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from tests.crash.transactions import read_all
 from tests.harness.cli.commands import strandline
+from tests.harness.restore.stored_clusters import stored_leases
 from tests.real.archives import extract_archive
 from tests.real.dev_cluster import DevCluster
 from tests.real.waiting import HANG_TIMEOUT_S, wait_for
-from tests.system.test_stored_data_in_dev import stored_leases
 
 FORMATS = {"12eae4a2": 10, "5e1f9ebd": 11}
 

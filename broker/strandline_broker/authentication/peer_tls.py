@@ -12,7 +12,7 @@ Names and validity dates are irrelevant.
 The key is kept across restarts, because replication must continue while the Kubernetes API is unavailable. A broker that
 restarted during such an outage could not announce a new key, and its peers would reject it.
 
-A broker without encryption (an older version, or `inter_broker_encryption` disabled) announces no certificate:
+A broker without encryption (`inter_broker_encryption` disabled) announces no certificate:
 
 - A client with encryption uses TLS if the server announces a certificate, and plaintext otherwise.
 - A server with encryption accepts plaintext as long as any other running broker announces no certificate.

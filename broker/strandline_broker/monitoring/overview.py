@@ -184,19 +184,15 @@ class Share:
             size, free = fields["disk"]
             return cls(
                 disk=(int(size), int(free)),
-                headroom=Headroom.from_json(fields.get("headroom", {})),
+                headroom=Headroom.from_json(fields["headroom"]),
                 topics={name: _parse_topic_share(row) for name, row in fields["topics"].items()},
                 lags=[_parse_lag(*row) for row in fields["lags"][:MAX_LAGS]],
                 lags_left_out=int(fields["lagsLeftOut"]),
-                not_loaded=frozenset(map(str, fields.get("notLoaded", ()))),
-                share_losses=[_parse_share_loss(row) for row in fields.get("shareLosses", [])[:MAX_LAGS]],
-                share_failures=[
-                    _parse_share_failure(row) for row in fields.get("shareFailures", [])[:MAX_LAGS]
-                ],
-                unknown_lags=[
-                    UnknownLag(*map(str, row[:3])) for row in fields.get("unknownLags", [])[:MAX_LAGS]
-                ],
-                has_groups=bool(fields.get("hasGroups", True)),
+                not_loaded=frozenset(map(str, fields["notLoaded"])),
+                share_losses=[_parse_share_loss(row) for row in fields["shareLosses"][:MAX_LAGS]],
+                share_failures=[_parse_share_failure(row) for row in fields["shareFailures"][:MAX_LAGS]],
+                unknown_lags=[UnknownLag(*map(str, row[:3])) for row in fields["unknownLags"][:MAX_LAGS]],
+                has_groups=bool(fields["hasGroups"]),
             )
         except (TypeError, KeyError, AttributeError) as error:
             raise ValueError(f"not a broker's share: {error!r}") from error

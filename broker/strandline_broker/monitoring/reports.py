@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _UNKNOWN = -1
 """The reported value of an offset or a lag that is not known."""
 _PROBLEMS_KEY = "troubles"
-"""The JSON key of a list of problems. Operators of earlier versions read it under this name."""
+"""The JSON key of a list of problems. The operator of the previous release reads it under this name."""
 MAX_TOPIC_PROBLEMS = 5
 """Maximum number of problems reported per topic."""
 

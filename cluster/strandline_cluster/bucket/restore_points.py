@@ -63,7 +63,7 @@ class PointState(NamedTuple):
     problem: str = ""
     """Why the last attempts have failed."""
     tail_interval_ms: int = 0
-    """The interval between tails, or 0 if they are off. Earlier versions ignore this field and the following ones."""
+    """The interval between tails, or 0 if they are off."""
     tail_at_ms: int = 0
     """When the last announced tail was taken, or 0 if a restore could use none. It is renewed once a minute."""
     tail_problem: str = ""

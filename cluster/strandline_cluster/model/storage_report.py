@@ -57,7 +57,7 @@ class StorageReport:
     filled_by: str = ""
     """Why producers are throttled or rejected, as one of the `FILLED_BY` constants.
 
-    Empty if producers are not restricted, or if the broker is of an earlier version that does not report the cause.
+    Empty if producers are not restricted.
     """
 
     @classmethod

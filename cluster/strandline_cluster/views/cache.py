@@ -785,7 +785,7 @@ class ClusterCache:
         return partial(_with_checksum, b"\n%08x ", document)
 
     def _deleted_cluster_field(self) -> dict[str, bytes]:
-        """Return the field that saves the last version of a deleted Cluster. Older brokers ignore the field."""
+        """Return the field that saves the last version of a deleted Cluster."""
         if self.cluster is not None or self._last_cluster is None:
             return {}
         return {_DELETED_CLUSTER: self._last_cluster.encoded}

@@ -14,7 +14,7 @@ slice*, every minute, so that there is always a recent change to look for:
 
 Version 150 was written after the read at time 0. The view thus has every change from before time 0, just as if it had
 listed then, and its next list is postponed. Only this process's clock is involved. If the watch does not deliver the
-version in time, it has stalled, and the view lists at once. If the slice never changes, as under an older operator, the
+version in time, it has stalled, and the view lists at once. If the slice never changes, as while no operator runs, the
 probe confirms nothing, and the view lists on its usual schedule.
 
 `WatchProbe.catch_up` is for a broker that needs this confirmation now. It changes the slice itself if necessary.

@@ -16,7 +16,8 @@ from tests.virtual.store_server import Snapshot
 
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_client.kafka.endpoint import Endpoint
-from strandline_cluster.model import KINDS
+from strandline_cluster.model import KINDS, LEASE, BrokerLease
+from strandline_cluster.stores.sqlite_store import connect
 from strandline_protocol.apis import ApiKey
 from strandline_tiered.reading.verify import Verifier
 
@@ -32,6 +33,12 @@ def below(files, directory):
 def only_object(files, directory, kind):
     (body,) = below(files, f"{directory}/store/{kind}").values()
     return json.loads(body)
+
+
+def stored_leases(data_dir):
+    with contextlib.closing(connect(str(data_dir / "cluster.db"))) as database:
+        rows = database.execute("SELECT body FROM objects WHERE kind = ?", (LEASE,))
+        return [BrokerLease.from_object(json.loads(body)) for (body,) in rows]
 
 
 def bucket_of(files, directory):

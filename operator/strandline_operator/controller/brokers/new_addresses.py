@@ -4,8 +4,8 @@ Clients connect to a broker by name. After a pod is replaced, DNS caches and the
 a connection hangs. An address is therefore *new* for a fixed time after a process has taken the broker's Lease. Changes
 that would send clients to that broker wait meanwhile.
 
-Every new process counts, whichever address its Lease has. Older brokers announce none, and the name of a pod that gets its
-former address again may be cached as missing.
+Every new process counts, whichever address its Lease has. The name of a pod that gets its former address again may be
+cached as missing.
 
 The exception is the start of a whole cluster, because no other broker could serve the clients. This module does no I/O.
 See docs/design/control-loop.md#new-addresses.

@@ -1,7 +1,5 @@
 """A broker's recent busy share and sync time."""
 
-import json
-
 from strandline_broker.monitoring.overview import Share
 from strandline_broker.net.metrics import Durations
 from strandline_broker.seams.loop_time import LoopTime
@@ -33,9 +31,3 @@ def test_zero_and_unknown_stay_apart_in_every_form():
     headroom = Headroom(0.0, None)
     assert Headroom.from_configs(headroom.to_configs()) == headroom
     assert Share.from_json(Share(headroom=headroom).to_json()).headroom == headroom
-
-
-def test_an_older_broker_has_no_values():
-    fields = json.loads(Share(headroom=Headroom(0.5, 1)).to_json())
-    del fields["headroom"]
-    assert Share.from_json(json.dumps(fields).encode()).headroom == (None, None)
