@@ -49,7 +49,6 @@ BLOCKS = (
 SAMPLES = {
     "access: Tenant": "install",
     "matchConditions:": "platforms",
-    "# admin.yaml": "upgrade",
 }
 _TIMEOUT_S = 900.0
 _PROGRAMS = 'kubectl() { command "$KUBECTL" "$@"; }; helm() { command "$HELM" "$@"; }\n'
