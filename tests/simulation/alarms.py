@@ -17,6 +17,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
+from tests.simulation.excuses import Excuse
 from tests.virtual.store_server import StoreServer
 
 from strandline_broker.log.directory.directories import LogDirectories
@@ -92,10 +93,12 @@ class Alarms:
             return
         annotations = _annotations(new)
         for name in filter(annotations.get, _ALARM_ANNOTATIONS):
+            was_set = bool(_annotations(old).get(name))
+            is_left_over = "store" in self._journal.rolled_back and (name == _RECOVERY or was_set)
             if self._causes.is_write_back_accepted and _is_without_evidence(name, annotations[name]):
-                continue
-            is_left_over = name == _RECOVERY or bool(_annotations(old).get(name))
-            if not (is_left_over and "store" in self._journal.rolled_back):
+                if not was_set:
+                    self._journal.excuse(Excuse.WRITE_BACK_FREEZE)
+            elif not is_left_over:
                 text = f"{kind} {new['metadata']['name']} has {name}: {annotations[name]}"
                 self._journal.violation(RULE, text)
 
@@ -143,5 +146,7 @@ class Alarms:
 
     def _judge(self, count: str, place: str, *, is_explained: bool) -> None:
         self._journal.count(count)
-        if not is_explained:
+        if is_explained:
+            self._journal.excuse(Excuse.ROLLBACK_ALARM)
+        else:
             self._journal.violation(RULE, f"{count}: {place}")

@@ -69,15 +69,13 @@ class Causes:
         self.damaged_batches.clear()
         self.is_store_recovering = False
 
-    def is_replica_impaired(self, broker_id: int, partition: TopicPartition) -> bool:
-        """Whether a fault of a broker's volume may keep the broker from reading its log of a partition."""
-        topic = partition[0]
-        return (
-            broker_id in self.impaired_disks
-            or (broker_id, topic) in self.damaged_batches
-            or (broker_id, topic) in self.damaged_files
-            or (broker_id, None) in self.damaged_files
-        )
+    def is_disk_impaired(self, broker_id: int, topic: str) -> bool:
+        """Whether a broker's disk has failed, or its log of a topic was damaged, since the cluster was last healthy."""
+        return broker_id in self.impaired_disks or (broker_id, topic) in self.damaged_batches
+
+    def has_damaged_file(self, broker_id: int, topic: str) -> bool:
+        """Whether a file that a broker needs for a topic was ever damaged."""
+        return (broker_id, topic) in self.damaged_files or (broker_id, None) in self.damaged_files
 
     def is_bucket_overdue(self, host: str, now: float) -> bool:
         """Whether a broker's reads from the bucket may have failed for so long that it reports an error to consumers."""

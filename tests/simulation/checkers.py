@@ -7,6 +7,7 @@ checks that committed offsets behave as registers and that replicas agree.
 from collections.abc import Iterable
 
 from tests.checks.history import check
+from tests.simulation.excuses import Excuse
 from tests.simulation.journal import Commit, Committed, Journal, Lookup
 
 
@@ -32,7 +33,7 @@ def check_offsets(journal: Journal) -> None:
         for read in reads:
             problem, stale = _explain(read, commits)
             if stale and read.unaware:
-                journal.count("stale offsets")
+                journal.excuse(Excuse.STALE_GROUP_OFFSET)
             elif problem:
                 journal.violation("committed offset lost", f"{partition}: {problem}")
 
@@ -40,16 +41,18 @@ def check_offsets(journal: Journal) -> None:
 def check_lookups(journal: Journal) -> None:
     """Check that each timestamp lookup returned the first record at or after that time.
 
-    A deposed leader may lack the newest records, and records that were deleted since the lookup are not checked.
+    A deposed leader may lack the newest records, and then finds none.
     """
     for lookup in journal.lookups:
-        problem = "" if lookup.stale else _misled(journal, lookup)
-        if problem:
+        problem = _misled(journal, lookup)
+        if problem and lookup.stale and lookup.offset < 0:
+            journal.excuse(Excuse.STALE_LOOKUP)
+        elif problem:
             journal.violation("wrong lookup", f"{lookup.partition} at {lookup.timestamp}: {problem}")
 
 
 def _misled(journal: Journal, lookup: Lookup) -> str:
-    number, log_start = journal.number_of(lookup.partition), journal.log_starts[lookup.partition]
+    number, log_start = journal.number_of(lookup.partition), lookup.log_start
     if lookup.seen < log_start:
         return ""
     if not 0 <= lookup.offset <= lookup.seen:

@@ -10,8 +10,12 @@ from typing import TYPE_CHECKING
 
 from tests.simulation import messages
 from tests.simulation.consumer import Follower, Position
+from tests.simulation.excuses import Excuse
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.journal import Lookup, TopicPartition
+from tests.simulation.producer import RETRIABLE
+
+from strandline_protocol.errors import ErrorCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -99,6 +103,10 @@ class ColdReader:
         found = messages.read_found(answer)
         if found.error:
             journal.count(f"lookup error {found.error}")
+            if found.error in RETRIABLE or found.error == ErrorCode.OFFSET_NOT_AVAILABLE:
+                journal.excuse(Excuse.RETRIABLE_ERROR)
+            else:
+                journal.violation("unexplained lookup error", f"{partition}: {ErrorCode(found.error).name}")
             await client.refresh()
             return None
         return leader, found
@@ -127,7 +135,8 @@ class ColdReader:
             return
         leader, found = answer
         stale = leader.epoch != self._epoch_of(partition)
-        lookup = Lookup(partition, timestamp, offset, found.offset, found.timestamp, stale)
+        log_start = self.client.journal.log_starts[partition]
+        lookup = Lookup(partition, timestamp, offset, found.offset, found.timestamp, stale, log_start)
         self.client.journal.lookups.append(lookup)
         if found.offset >= 0:
             self._seek(self.follower.positions[partition], found.offset)

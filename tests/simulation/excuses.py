@@ -25,20 +25,43 @@ class Terms(NamedTuple):
 class Excuse(Enum):
     """An accepted outcome."""
 
-    DEPOSED_BROKER_READ = Terms(
-        "A deposed broker returns old group offsets, misses records in a lookup by time, or delivers a finished "
-        "record to an earlier share fetch.",
+    STALE_GROUP_OFFSET = Terms(
+        "A deposed coordinator that does not know of its successor, or cannot prove its leadership, returns an "
+        "older group offset.",
         "stale reads of an isolated leader ([invariant 3](../../docs/design.md#invariants))",
         can_hide_loss=True,
+    )
+    STALE_LOOKUP = Terms(
+        "A deposed leader finds no record in a lookup by time.",
+        "stale reads of an isolated leader ([invariant 3](../../docs/design.md#invariants))",
+        can_hide_loss=True,
+    )
+    STALE_SHARE_DELIVERY = Terms(
+        "A deposed leader delivers a record to a share fetch that was sent before its successor confirmed the "
+        "acknowledgement.",
+        "stale reads of an isolated leader ([invariant 3](../../docs/design.md#invariants))",
+        can_hide_loss=False,
+    )
+    LOWER_STABLE_OFFSET = Terms(
+        "A deposed leader reports a lower last stable offset. So does a new leader, until its high watermark has "
+        "caught up.",
+        "leader changes, as in Kafka",
+        can_hide_loss=False,
     )
     RESUMED_EPOCH = Terms(
         "A broker leads again in the same epoch after a clean stop, even if a start in between never led.",
         "a [resumed epoch](../../docs/design/cluster.md#epochs)",
         can_hide_loss=False,
+        mutants=("crashed-leader-resumes",),
+    )
+    EMPTY_LOG_TRUNCATED = Terms(
+        "A follower that has no record and cannot be elected truncates its log below its high watermark.",
+        "a log that starts again at the leader's log start",
+        can_hide_loss=False,
     )
     UNCLEAN_ELECTION = Terms(
         "A topic with unclean elections loses records that were not uploaded, and its replicas differ for a "
-        "while.",
+        "while. A share group gets its truncated offsets again.",
         "Kafka's `unclean.leader.election.enable`",
         can_hide_loss=True,
     )
@@ -47,9 +70,9 @@ class Excuse(Enum):
         "an unknown outcome, as in Kafka",
         can_hide_loss=True,
     )
-    RETRIED_INIT_FENCED = Terms(
-        "A retried InitProducerId is fenced.",
-        "nothing; only a unit test checks that a new coordinator recognizes the retry",
+    UNEXPLAINED_FENCING = Terms(
+        "In a combined schedule, a producer is fenced without a successor or a timeout.",
+        "nothing; only the mode `transactions` demands a reason",
         can_hide_loss=False,
     )
     UNSAVED_BUCKET_STAMP = Terms(
@@ -58,14 +81,25 @@ class Excuse(Enum):
         "a [stamp that no saved view has](../../docs/design/tiering.md#the-bucket-stamp)",
         can_hide_loss=False,
     )
-    EARLY_TRANSACTION_TIMEOUT = Terms(
-        "A transaction times out early after a clock jump.",
+    EARLY_TIMEOUT = Terms(
+        "A transaction or a superseded transactional id expires early after a clock jump.",
         "timeouts on the wall clock, as in Kafka",
         can_hide_loss=False,
     )
+    FULL_DISK_PURGE = Terms(
+        "A deleted topic is purged within its grace period after a disk was nearly full.",
+        "a purge that frees a full volume",
+        can_hide_loss=True,
+    )
     RETRIABLE_ERROR = Terms(
-        "A fetch gets an error about stale metadata. A write or a share fetch gets a retriable error.",
+        "A fetch gets an error about stale metadata. A write, an offset lookup or a share request gets a "
+        "retriable error.",
         "Kafka's retriable errors",
+        can_hide_loss=False,
+    )
+    REQUEST_DENIED = Terms(
+        "With authorization, a share request or a tenant's write is denied.",
+        "ACLs that the schedule changes, and that reach the brokers at different times",
         can_hide_loss=False,
     )
     IMPAIRED_DISK = Terms(
@@ -79,6 +113,7 @@ class Excuse(Enum):
         "broker needs for the topic.",
         "damage that is found only by a read",
         can_hide_loss=False,
+        mutants=("storage-error-in-another-topic",),
     )
     BUCKET_OVERDUE = Terms(
         "A fetch gets KAFKA_STORAGE_ERROR from a broker whose bucket requests first failed 30 s ago, until 30 s "
@@ -86,10 +121,17 @@ class Excuse(Enum):
         "the error that ends a long wait for the bucket",
         can_hide_loss=False,
     )
-    OUT_OF_RANGE = Terms(
-        "A fetch is out of range below a requested deletion. It is beyond the log end after its topic was "
-        "recreated, or until the cluster has recovered from a restored store.",
-        "deletions, and [what cannot be detected](../../docs/limitations.md#older-backups-and-clones)",
+    DELETED_OFFSET = Terms(
+        "A fetch is out of range below a requested deletion.",
+        "DeleteRecords and retention",
+        can_hide_loss=True,
+        mutants=("tiered-offset-out-of-range", "reset-skips-the-bucket"),
+    )
+    OFFSET_OF_ANOTHER_LOG = Terms(
+        "A fetch is out of range after its topic was recreated, or until the cluster has recovered from a "
+        "restored store.",
+        "a position in another log, and [what cannot be "
+        "detected](../../docs/limitations.md#older-backups-and-clones)",
         can_hide_loss=True,
     )
     DELETED_OBJECT = Terms(
@@ -98,21 +140,29 @@ class Excuse(Enum):
         "a [deposed leader](../../docs/guides/tiering.md#missing-objects)",
         can_hide_loss=False,
     )
-    UNCHECKED_ERROR = Terms(
-        "An offset lookup, a write without idempotence or a fetch in a mirror schedule fails with any error.",
-        "nothing; only the records and the recovery are checked",
+    FAILED_START = Terms(
+        "A broker fails to start with an I/O error or an identity error, and is started again.",
+        "the injected faults of volumes; the broker must start after the faults",
         can_hide_loss=False,
     )
     INJECTED_EXCEPTION = Terms(
         "A broker logs an exception with ENOSPC after a full disk, or with EIO after a failed sync.",
         "the injected disk failures",
         can_hide_loss=False,
+        mutants=("timeout-escapes-on-full-disk",),
     )
     ROLLBACK_ALARM = Terms(
         "A broker reports its restored volume as old, or its restored log as lost. A leader counts as old, or a "
         "log is set aside, after a restore of that partition or during the recovery of the store.",
         "[rollbacks](../../docs/guides/kubernetes-backup.md)",
         can_hide_loss=True,
+        mutants=("one-lost-log-loses-all", "old-store-taken-for-old-volume"),
+    )
+    WRITE_BACK_FREEZE = Terms(
+        "Views freeze and a recovery begins, without a rollback, after an administrator has accepted a "
+        "write-back.",
+        "the write-back of [lost objects](../../docs/design/cluster.md#lost-objects)",
+        can_hide_loss=False,
     )
     INDEPENDENT_COMPACTION = Terms(
         "Replicas and tiers of a compacted topic have different replaced values, and share groups miss such "
@@ -126,19 +176,31 @@ class Excuse(Enum):
         can_hide_loss=True,
     )
     INEXACT_LOSS_COUNT = Terms(
-        "A loss count is only within bounds.",
+        "A loss count exceeds the committed records that the group has certainly missed, but not the deleted "
+        "offsets.",
         "[inexact counts](../../docs/guides/groups.md#lost-and-skipped-records)",
         can_hide_loss=False,
     )
+    UNSAVED_USE = Terms(
+        "A topic is listed as idle if its only use was on a broker that had a wrong clock, or that stalled or "
+        "stopped within 1 s.",
+        "a use that the broker could not save",
+        can_hide_loss=False,
+    )
     DAMAGED_BATCH_READ = Terms(
-        "A consumer gets a damaged batch until the repair. A share fetch gets CORRUPT_MESSAGE in a topic whose "
-        "segment was misread.",
+        "A consumer gets a damaged batch until the repair.",
         "[damage on the volume](../../docs/design/log.md#damage-on-the-volume)",
         can_hide_loss=True,
+        mutants=("volume-not-scrubbed",),
+    )
+    MISREAD_SEGMENT = Terms(
+        "A share fetch gets CORRUPT_MESSAGE in a topic whose segment was misread.",
+        "[damage on the volume](../../docs/design/log.md#damage-on-the-volume)",
+        can_hide_loss=False,
     )
     LATE_ACKNOWLEDGEMENT = Terms(
-        "An acknowledgement gets INVALID_REQUEST after a leader change, or succeeds without a lock if the group "
-        "has finished the record.",
+        "An acknowledgement gets INVALID_RECORD_STATE, or INVALID_REQUEST after a leader change. It succeeds "
+        "without a lock if the group has finished the record.",
         "[late acknowledgements](../../docs/guides/share-groups.md#the-life-of-a-job), as in Kafka",
         can_hide_loss=False,
     )
@@ -148,17 +210,23 @@ class Excuse(Enum):
         can_hide_loss=False,
     )
     LOCK_LOST_IN_UNDELETE = Terms(
-        "A locked record is delivered again after an undelete.",
+        "A locked record is delivered again after its topic was deleted and undeleted.",
         "[locks that are not stored](../../docs/guides/share-groups.md#the-life-of-a-job)",
         can_hide_loss=False,
     )
-    INEXACT_DEAD_LETTER = Terms(
-        "A dead letter is repeated, lacks a deleted payload, or is dropped by a reset.",
+    REPEATED_DEAD_LETTER = Terms(
+        "A record has more than one dead letter.",
+        "[dead letters](../../docs/guides/share-groups.md#dead-letters)",
+        can_hide_loss=False,
+    )
+    DEAD_LETTER_WITHOUT_PAYLOAD = Terms(
+        "A dead letter lacks the payload of a record that was deleted, replaced or truncated.",
         "[dead letters](../../docs/guides/share-groups.md#dead-letters)",
         can_hide_loss=True,
     )
     DEAD_LETTER_DROPPED = Terms(
-        "A truncation or a purge drops the letters that are due.",
+        "A rejected record has no dead letter if a reset, the record's truncation or the topic's purge followed "
+        "its delivery.",
         "[dead letters](../../docs/guides/share-groups.md#dead-letters)",
         can_hide_loss=True,
     )
@@ -217,11 +285,6 @@ class Excuse(Enum):
         "ClusterState",
         can_hide_loss=False,
     )
-    REBALANCE_ROLLED_BACK = Terms(
-        "A Rebalance never ends, because a restore of the store removed it.",
-        "[rollbacks](../../docs/guides/kubernetes-backup.md)",
-        can_hide_loss=False,
-    )
     STALE_STATUS = Terms(
         "The status names no failure while the store or every controller is unavailable.",
         "limitation *stale status*",
@@ -237,9 +300,37 @@ class Excuse(Enum):
         "[remaining waits](../../docs/design/log.md#where-the-event-loop-can-still-wait)",
         can_hide_loss=False,
     )
+    OVERLOAD = Terms(
+        "In a calm schedule, clients wait, tails are late and brokers report slowness during an overload and "
+        "shortly after it.",
+        "the injected overload",
+        can_hide_loss=False,
+    )
     MIRROR_LACKS_COMPACTED = Terms(
-        "A mirror lacks values or aborted records that its source has compacted.",
+        "A mirror of a compacted topic lacks tombstones, uncommitted records, and values that the source has "
+        "replaced or deleted.",
         "[independent compaction](../../docs/design/log.md#compaction-and-replicas)",
+        can_hide_loss=True,
+    )
+    MIRROR_OPEN_TRANSACTION = Terms(
+        "A promotion's status is wrong about an open transaction whose records may have been compacted or "
+        "deleted.",
+        "a transaction of which the copier saw only a part",
+        can_hide_loss=False,
+    )
+    MIRROR_OUTCOME_FROM_BUCKET = Terms(
+        "A restored mirror shows a transaction as committed although its marker was not copied again.",
+        "the source's outcome, which the bucket has kept",
+        can_hide_loss=False,
+    )
+    MIRROR_OF_UNCLEAN_TOPIC = Terms(
+        "A mirror's status has a wrong source end for a topic with unclean elections.",
+        "Kafka's `unclean.leader.election.enable`",
+        can_hide_loss=False,
+    )
+    SECOND_COPIER_REWINDS = Terms(
+        "A mirrored group offset decreases after a second copier has run.",
+        "two copiers that commit in turn",
         can_hide_loss=True,
     )
     MIRROR_STALLS = Terms(
@@ -250,12 +341,13 @@ class Excuse(Enum):
     FORCED_PROMOTION_REPORT = Terms(
         "A promotion that is forced during faults reports `not compared`, or a difference that later disappears.",
         "[differences](../../docs/guides/migration.md#what-is-compared) at the time of the promotion",
-        can_hide_loss=False,
+        can_hide_loss=True,
     )
     LATE_SOURCE_CHANGE = Terms(
         "A promotion omits what the source changes around or after its request.",
         "[differences](../../docs/guides/migration.md#what-is-compared) at the time of the promotion",
         can_hide_loss=True,
+        mutants=("deleted-group-not-named",),
     )
     UNFLUSHED_OFFSET = Terms(
         "A restored group offset is older, if no flush followed its commit.",

@@ -2,6 +2,8 @@
 
 from typing import TYPE_CHECKING
 
+from tests.simulation.excuses import Excuse
+
 from strandline_protocol.errors import ErrorCode
 
 if TYPE_CHECKING:
@@ -24,14 +26,16 @@ def check_fetch_error(journal: Journal, leader: Leader, offset: int, fetched: Fe
     error = ErrorCode(fetched.error)
     journal.count(f"fetch error {fetched.error}")
     if error is ErrorCode.OFFSET_OUT_OF_RANGE:
-        rule, is_explained = OUT_OF_RANGE, _is_out_of_range(journal, offset, fetched)
+        rule, excuse = OUT_OF_RANGE, _excuse_for_range(journal, offset, fetched)
     elif error is ErrorCode.KAFKA_STORAGE_ERROR:
-        rule, is_explained = UNEXPLAINED_ERROR, _may_be_unreadable(journal, leader, offset, fetched)
+        rule, excuse = UNEXPLAINED_ERROR, _excuse_for_storage(journal, leader, offset, fetched)
     elif error is ErrorCode.CORRUPT_MESSAGE:
-        rule, is_explained = "corrupt record", False
+        rule, excuse = "corrupt record", None
     else:
-        rule, is_explained = UNEXPLAINED_ERROR, error in _STALE_METADATA
-    if not is_explained:
+        rule, excuse = UNEXPLAINED_ERROR, Excuse.RETRIABLE_ERROR if error in _STALE_METADATA else None
+    if excuse is not None:
+        journal.excuse(excuse)
+    else:
         journal.violation(
             rule,
             f"{fetched.topic}-{fetched.partition} offset {offset}: {error.name} from broker {leader.broker} "
@@ -45,30 +49,32 @@ def _deleted_below(journal: Journal, fetched: Fetched) -> int:
     return max(journal.delete_requests.get(partition, 0), journal.log_starts.get(partition, 0))
 
 
-def _is_out_of_range(journal: Journal, offset: int, fetched: Fetched) -> bool:
-    """Whether the offset may be outside the log, and the reported log start skips only deleted records."""
+def _excuse_for_range(journal: Journal, offset: int, fetched: Fetched) -> Excuse | None:
+    """Return why the offset may be outside the log. The reported log start must skip only deleted records."""
     deleted_below = _deleted_below(journal, fetched)
     if fetched.log_start > deleted_below:
-        return False
+        return None
     if offset < deleted_below:
-        return True
+        return Excuse.DELETED_OFFSET
     # A position is beyond the log end only if it comes from another log: that of a former topic with this name, or that
     # of the newer history, while a restored store has a leader whose log is old.
-    return offset > 0 and (journal.is_recreated(fetched.topic) or journal.causes.is_store_recovering)
+    has_other_log = journal.is_recreated(fetched.topic) or journal.causes.is_store_recovering
+    return Excuse.OFFSET_OF_ANOTHER_LOG if offset > 0 and has_other_log else None
 
 
-def _may_be_unreadable(journal: Journal, leader: Leader, offset: int, fetched: Fetched) -> bool:
-    """Whether a fault may keep this leader from reading the offset, from its volume or from the bucket."""
+def _excuse_for_storage(journal: Journal, leader: Leader, offset: int, fetched: Fetched) -> Excuse | None:
+    """Return the fault that may keep this leader from reading the offset, from its volume or from the bucket."""
     causes, partition = journal.causes, (fetched.topic, fetched.partition)
-    if causes.is_replica_impaired(leader.broker, partition):
-        return True
-    if fetched.topic in causes.damaged_objects:
-        return True
+    if causes.is_disk_impaired(leader.broker, fetched.topic):
+        return Excuse.IMPAIRED_DISK
+    if causes.has_damaged_file(leader.broker, fetched.topic) or fetched.topic in causes.damaged_objects:
+        return Excuse.DAMAGED_FILE
     if causes.is_bucket_overdue(f"broker-{leader.broker}", journal.time()):
-        return True
+        return Excuse.BUCKET_OVERDUE
     if partition not in causes.deleted_objects:
-        return False
+        return None
     # The leader may not know yet why the object was deleted.
     is_deposed = leader.epoch < causes.leader_epochs.get(partition, 0)
     is_purged = fetched.topic in journal.deletable and bool(journal.purged)
-    return is_deposed or is_purged or offset < _deleted_below(journal, fetched)
+    is_deleted = offset < _deleted_below(journal, fetched)
+    return Excuse.DELETED_OBJECT if is_deposed or is_purged or is_deleted else None

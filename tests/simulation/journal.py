@@ -46,7 +46,7 @@ class Lookup:
     """An offset lookup by the timestamp of a record.
 
     `seen` is the offset of a record with that timestamp. `offset` and `found_timestamp` are the leader's result, or -1.
-    `stale` means that the leader had been deposed.
+    `stale` means that the leader had been deposed. The records below `log_start` may have been deleted by then.
     """
 
     partition: TopicPartition
@@ -55,6 +55,7 @@ class Lookup:
     offset: int
     found_timestamp: int
     stale: bool
+    log_start: int
 
 
 @dataclass(slots=True)

@@ -5,6 +5,7 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from tests.simulation.excuses import Excuse
 from tests.simulation.journal import Journal
 from tests.simulation.rack_fetcher import FOLLOWER_READS, rack_of
 from tests.virtual.loop import Process, VirtualLoop
@@ -144,6 +145,7 @@ class Node:
         except (IdentityError, OSError) as error:
             self.journal.event(f"{process.name} cannot start: {error}")
             self.journal.count("failed starts")
+            self.journal.excuse(Excuse.FAILED_START)
             self.kill()
             self.loop.call_later(RESTART_S, self.start, context=cluster.context)
             return

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from tests.harness.brokers.partition_probes import probed
 from tests.harness.mutation.patching import patched
+from tests.simulation.excuses import Excuse
 from tests.virtual.loop import current_process
 
 from strandline_broker.replica.partition import Partition
@@ -84,8 +85,9 @@ class Probes(PartitionProbe):
         now = (node.id, node.lives)
         if before is not None and before != now:
             # An incarnation in between may have died before it opened the volume.
-            resumed = before[0] == node.id and before in self._clean_lives
-            if not resumed:
+            if before[0] == node.id and before in self._clean_lives:
+                journal.excuse(Excuse.RESUMED_EPOCH)
+            else:
                 journal.violation("two leaders in one epoch", f"{name} epoch {epoch}: {before} and {now}")
         self._led[key] = now
         self.compare(partition.topic_id, partition.index)
@@ -98,11 +100,15 @@ class Probes(PartitionProbe):
         name = f"{partition.topic}-{partition.index}"
         where = node.host if node is not None else "?"
         journal.event(f"{where} cuts {name} from {partition.log.end_offset} to {offset}")
-        if offset >= partition.high_watermark or partition.topic in journal.unclean:
+        if offset >= partition.high_watermark:
             return
         # A follower whose records have all expired restarts at the leader's log start, unless it could be elected.
         is_empty = partition.log_start_offset == partition.log.end_offset
-        if not is_empty or node is None or self._is_eligible(node, partition):
+        if partition.topic in journal.unclean:
+            journal.excuse(Excuse.UNCLEAN_ELECTION)
+        elif is_empty and node is not None and not self._is_eligible(node, partition):
+            journal.excuse(Excuse.EMPTY_LOG_TRUNCATED)
+        else:
             journal.violation(
                 "cut below the high watermark", f"{where} {name}: {partition.high_watermark} to {offset}"
             )
@@ -140,8 +146,6 @@ class Probes(PartitionProbe):
                 continue
             partition = node.broker.replicas.find_for_broker(topic_id, index)
             if partition is not None and not partition.log.failed:
-                if partition.topic in self.journal.unclean and not finally_:
-                    return
                 replicas.append((node, partition))
         contents: list[dict[int, bytes]] = []
         for node, partition in replicas:
@@ -156,11 +160,15 @@ class Probes(PartitionProbe):
         )
         for second in range(1, len(replicas)):
             for first in range(second):
-                problem = (_origin_difference if compacted else _difference)(
-                    contents[first], contents[second]
-                )
-                if problem:
-                    one, other = replicas[first], replicas[second]
+                one, other = replicas[first], replicas[second]
+                problem = _difference(contents[first], contents[second])
+                if problem and compacted:
+                    problem = _origin_difference(contents[first], contents[second])
+                    if not problem:
+                        self.journal.excuse(Excuse.INDEPENDENT_COMPACTION)
+                if problem and one[1].topic in self.journal.unclean and not finally_:
+                    self.journal.excuse(Excuse.UNCLEAN_ELECTION)
+                elif problem:
                     self.journal.violation(
                         "replicas differ",
                         f"{one[1].topic}-{index}: {one[0].host} and {other[0].host} at {problem}",

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from tests.checks.history import UNKNOWN_OFFSET, Key
 from tests.simulation import messages
 from tests.simulation.client import Build, SimClient
+from tests.simulation.excuses import Excuse
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.journal import TopicPartition, value_of
 
@@ -42,7 +43,14 @@ RETRIABLE = frozenset(
 )
 _SEQUENCE_GAP = int(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
 _DUPLICATE = int(ErrorCode.DUPLICATE_SEQUENCE_NUMBER)
-_retriable = frozenset(map(int, RETRIABLE))
+
+
+def check_write_error(client: SimClient, partition: TopicPartition, error: int) -> None:
+    """Report the error of a Produce response, unless a client would retry it."""
+    if error in RETRIABLE:
+        client.journal.excuse(Excuse.RETRIABLE_ERROR)
+    else:
+        client.journal.violation("producer refused", f"{client.name} in {partition}: {ErrorCode(error).name}")
 
 
 @dataclass(slots=True)
@@ -201,11 +209,7 @@ class IdempotentProducer:
         client.journal.count(f"produce error {error}")
         if error == _SEQUENCE_GAP and not is_head:
             return False
-        if error not in _retriable:
-            first = batch.keys[0]
-            client.journal.violation(
-                "producer refused", f"{first} in {lane.partition}: {ErrorCode(error).name}"
-            )
+        check_write_error(client, lane.partition, error)
         return False
 
     async def _retry(self, lane: Lane) -> None:
@@ -266,7 +270,8 @@ class CarelessProducer:
             try:
                 answer = await client.ask(leader.broker, _request(partition, data, 1))
                 client.journal.count("acks=1 requests")
-                if messages.read_produced(answer).error:
+                if error := messages.read_produced(answer).error:
+                    check_write_error(client, partition, error)
                     await client.refresh()
             except ChannelClosed:
                 await client.refresh()
@@ -295,7 +300,8 @@ class UncleanWriter:
             client.journal.count("unclean requests")
             try:
                 answer = await client.ask(leader.broker, _request(self._partition, data, -1))
-                if messages.read_produced(answer).error:
+                if error := messages.read_produced(answer).error:
+                    check_write_error(client, self._partition, error)
                     await client.refresh()
             except ChannelClosed:
                 await client.refresh()

@@ -7,6 +7,7 @@ against the stored data.
 
 import asyncio
 import contextlib
+import math
 import random
 from collections import Counter
 from collections.abc import Callable
@@ -412,8 +413,8 @@ class Simulation:
         """Read all records and compare the replicas."""
         self.probes.compare_all()
         if self.transactions is not None:
-            clocks_jump = any(step.kind in ("clock", "wrong-clock") for step in self.schedule.steps)
-            self.transactions.finish(self._batches, clocks_jump=clocks_jump)
+            jumps = (step.at for step in self.schedule.steps if step.kind == "clock")
+            self.transactions.finish(self._batches, clock_jump_at=min(jumps, default=math.inf))
             return
         final = self.journal.history.final
         for topic in sorted(self.journal.unclean):

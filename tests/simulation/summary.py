@@ -21,7 +21,7 @@ from tests.simulation.mirroring.schedule import COUNTS as MIRROR_COUNTS
 _SHOWN = (
     "records sent", "records acked", "records in the logs", "commits", "group joins", "elections",
     "truncations", "logs started over", "comparisons", "failed starts",
-    "stale offsets", "journaled syncs before stops",
+    "journaled syncs before stops",
 )  # fmt: skip
 _TIERING = {
     "segments uploaded": "bucket put segment", "manifests": "bucket put manifest", "claims": "bucket put claim",

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from tests.checks.history import Read
 from tests.simulation.client import SimClient
 from tests.simulation.consumer import Follower, Position
+from tests.simulation.excuses import Excuse
 from tests.simulation.journal import Journal, TopicPartition, parse_value
 from tests.simulation.messages import Fetched, Leader
 
@@ -64,15 +65,12 @@ class StableOffsets:
         self._told[partition][told] = None
         if told.offset > told.high_watermark:
             self._journal.violation("stable offset too high", f"{partition}: {told}")
-        if (
-            before is not None
-            and told.offset < before.offset
-            and (
-                told.epoch == before.epoch
-                or (told.epoch > before.epoch and told.high_watermark >= before.high_watermark)
-            )
-        ):
-            self._journal.violation("stable offset fell", f"{partition}: {before}, then {told}")
+        if before is not None and told.offset < before.offset:
+            is_catching_up = told.epoch > before.epoch and told.high_watermark < before.high_watermark
+            if told.epoch < before.epoch or is_catching_up:
+                self._journal.excuse(Excuse.LOWER_STABLE_OFFSET)
+            else:
+                self._journal.violation("stable offset fell", f"{partition}: {before}, then {told}")
         if partition not in self._highest or told.offset > self._highest[partition].offset:
             self._highest[partition] = told
 

@@ -22,6 +22,7 @@ from typing import Any
 
 from tests.simulation import messages
 from tests.simulation.client import SimClient
+from tests.simulation.excuses import Excuse
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.journal import TopicPartition
 from tests.simulation.producer import REQUEST_TIMEOUT_MS, RETRIABLE
@@ -215,6 +216,8 @@ class TransactionalProducer:
             self._answer_lost = True
             return ErrorCode.NETWORK_EXCEPTION, -1
         produced = messages.read_produced_in_transaction(answer)
+        if produced.error in _AGAIN:
+            client.journal.excuse(Excuse.RETRIABLE_ERROR)
         return ErrorCode(produced.error), produced.base_offset
 
     async def send_offsets(
@@ -327,8 +330,7 @@ class TransactionalProducer:
             return
         name = f"{self.client.process.name}: {key.name} {error.name}"
         self.client.journal.event(name)
-        # A fenced InitProducerId is always accepted, so this check does not cover retries after a lost response.
-        open_s = math.inf if key is ApiKey.INIT_PRODUCER_ID else self.client.loop.time() - self._began_at
+        open_s = self.client.loop.time() - self._began_at
         if error in _FENCED:
             raise ProducerFenced(name, open_s)
         if error in _FAILED:

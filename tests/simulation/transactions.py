@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from tests.checks.history import Read
 from tests.checks.transaction_check import Life, Scan, TransactionHistory, check, check_scan
+from tests.simulation.excuses import Excuse
 from tests.simulation.journal import parse_value
 from tests.simulation.seats import Seat, Seats
 from tests.simulation.transaction_clients import Copier, Diary, PlainWriter, Writer
@@ -102,11 +103,14 @@ class Transactions:
                 missing.append(f"{copied} of {leader.high_watermark} in {partition} are copied")
         return missing
 
-    def finish(self, batches_of: Callable[[TopicPartition], Batches], *, clocks_jump: bool) -> None:
-        """Compare the clients' histories with the final logs. If clocks jump, a transaction may time out early."""
+    def finish(self, batches_of: Callable[[TopicPartition], Batches], clock_jump_at: float) -> None:
+        """Compare the clients' histories with the final logs. After a clock jump, a transaction may time out early."""
         diaries = self.seats.diaries
-        for diary in () if clocks_jump else fenced_for_nothing(diaries, self.plan.timeout_ms / 1000):
-            self.journal.violation("fenced for nothing", f"{diary.name} after {diary.open_s:.3f} s")
+        for diary in fenced_for_nothing(diaries, self.plan.timeout_ms / 1000):
+            if diary.fenced_at >= clock_jump_at:
+                self.journal.excuse(Excuse.EARLY_TIMEOUT)
+            else:
+                self.journal.violation("fenced for nothing", f"{diary.name} after {diary.open_s:.3f} s")
         history = self.history
         history.lives = lives_of(diaries)
         settled: dict[TopicPartition, tuple[list[Read], list[Read]]] = {}

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from tests.simulation import messages
 from tests.simulation.calm.schedule import CANARY, FIRST_STEP_S
 from tests.simulation.chain_ends import observe_chain_ends
+from tests.simulation.excuses import Excuse
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.producer import REQUEST_TIMEOUT_MS
 from tests.simulation.rack_fetcher import RackFetcher, rack_of
@@ -109,11 +110,16 @@ class CalmChecks:
         cluster = self._cluster
         if cluster.loop.time() > self._last_tail_at + MAX_TAIL_GAP_S:
             self._tails_were_late_at = cluster.loop.time()
-        if cluster.bucket is None or cluster.loop.time() < max(self._overload_ends_at, 0) + MAX_TAIL_GAP_S:
+        if cluster.bucket is None or cluster.loop.time() < MAX_TAIL_GAP_S:
             return
-        if cluster.loop.time() > self._last_tail_at + MAX_TAIL_GAP_S:
+        is_late = cluster.loop.time() > self._last_tail_at + MAX_TAIL_GAP_S
+        problem = points_of(cluster._state()).tail_problem
+        if (is_late or problem) and cluster.loop.time() < self._overload_ends_at + MAX_TAIL_GAP_S:
+            self._journal.excuse(Excuse.OVERLOAD)
+            return
+        if is_late:
             self._report(TAILS_INTERRUPTED, "no tail", f"the last one was stored at {self._last_tail_at:.1f}")
-        if problem := points_of(cluster._state()).tail_problem:
+        if problem:
             self._report(TAILS_INTERRUPTED, "the status", problem)
 
     async def start(self) -> None:
@@ -163,7 +169,9 @@ class CalmChecks:
             for problem in node.broker.problems if node.ready else ():
                 is_timeout = problem.kind is Kind.ERRORS_RETURNED and "REQUEST_TIMED_OUT" in problem.cause
                 is_slowness = is_timeout or problem.kind is Kind.SLOW_ACKNOWLEDGEMENTS
-                if not (was_overloaded and is_slowness):
+                if was_overloaded and is_slowness:
+                    self._journal.excuse(Excuse.OVERLOAD)
+                else:
                     yield f"{problem.kind} of {node.host}", problem.cause
         # The status rightly names a broker that is down, and stays as it is without a controller.
         if cluster.controllers[0].process is None or any(
@@ -198,6 +206,7 @@ class CalmChecks:
         def expire() -> None:
             nonlocal timer
             if loop.time() < self._overload_ends_at + _CATCH_UP_S:
+                self._journal.excuse(Excuse.OVERLOAD)
                 timer = loop.call_later(MAX_PAUSE_S, expire)
             else:
                 self._report(PAUSED, request, f"it takes over {MAX_PAUSE_S:g} s")

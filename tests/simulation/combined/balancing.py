@@ -87,7 +87,7 @@ class Balancing(Feature):
         )
 
     def pending(self) -> list[Finding]:
-        """Every Rebalance must end, unless a restore of the store has removed it."""
+        """Every Rebalance in the store must end."""
         objects, _ = self.world.cluster.server.list_objects(REBALANCE)
         rebalances = map(Rebalance.from_object, objects)
         unfinished = [entry.name for entry in rebalances if entry.is_for_overload and not entry.ended]

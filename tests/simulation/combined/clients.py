@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 from tests.checks.committed_reads import Seen, read_committed
 from tests.simulation import messages
 from tests.simulation.combined.history import Ack, History, Outcome, Transaction, Write
+from tests.simulation.excuses import Excuse
 from tests.simulation.fetch_errors import check_fetch_error
 from tests.simulation.frames import ChannelClosed
-from tests.simulation.producer import REQUEST_TIMEOUT_MS
+from tests.simulation.producer import REQUEST_TIMEOUT_MS, check_write_error
 from tests.simulation.transactional_producer import ProducerFenced, TransactionalProducer, TransactionFailed
 
 from strandline_protocol.batch import build_batch
@@ -150,7 +151,9 @@ async def write_plain(recorder: Recorder) -> None:
             transaction.outcome = Outcome.COMMITTED
 
 
-async def write_side_topic(client: SimClient, history: History, topic: str, interval_s: float = 0.8) -> None:
+async def write_side_topic(
+    client: SimClient, history: History, topic: str, interval_s: float = 0.8, *, may_be_denied: bool = False
+) -> None:
     """Write to a topic that only share groups read, until the client stops.
 
     A new leader may get a large batch first, which takes all offsets that an unclean election has freed.
@@ -166,13 +169,15 @@ async def write_side_topic(client: SimClient, history: History, topic: str, inte
             if (leader := client.leader(partition)) is not None:
                 size = client.rng.choice((1, 2) if leader.epoch == epoch else (1, 20))
                 writes = [history.add_write(transaction, partition, b"k") for _ in range(size)]
-                if not (await _produce(client, leader.broker, writes)).error:
+                if not (await _produce(client, leader.broker, writes, may_be_denied=may_be_denied)).error:
                     epoch = leader.epoch
                     break
             await client.refresh()
 
 
-async def _produce(client: SimClient, broker: int, writes: list[Write]) -> messages.Produced:
+async def _produce(
+    client: SimClient, broker: int, writes: list[Write], *, may_be_denied: bool = False
+) -> messages.Produced:
     batch = build_batch([write.record()._replace(timestamp=client.now_ms()) for write in writes])
     topic, index = writes[0].partition
     client.journal.count("produce requests")
@@ -184,7 +189,12 @@ async def _produce(client: SimClient, broker: int, writes: list[Write]) -> messa
         )
     except ChannelClosed:
         return messages.Produced(ErrorCode.NETWORK_EXCEPTION, -1)
-    return messages.read_produced(response)
+    produced = messages.read_produced(response)
+    if produced.error == ErrorCode.TOPIC_AUTHORIZATION_FAILED and may_be_denied:
+        client.journal.excuse(Excuse.REQUEST_DENIED)
+    elif produced.error:
+        check_write_error(client, (topic, index), produced.error)
+    return produced
 
 
 class Reader:

@@ -14,6 +14,7 @@ from uuid import UUID
 from tests.simulation import messages
 from tests.simulation.combined.deletion import DELETABLE
 from tests.simulation.combined.feature import Action, Draft, Feature, World
+from tests.simulation.excuses import Excuse
 from tests.simulation.faults import CLOCK_OFF_MS, USUAL_CAPACITY
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.schedule import BROKERS
@@ -150,7 +151,9 @@ class Clocks(Feature):
         elif kind == CLUSTER_STATE:
             for topic_id in new["spec"].get("purgedTopicIds", ()):
                 early_ms = self._purge_at_ms.pop(UUID(topic_id), now_ms) - now_ms
-                if early_ms > _STAMP_AGE_MS and not self._was_disk_full:
+                if early_ms > _STAMP_AGE_MS and self._was_disk_full:
+                    self.journal.excuse(Excuse.FULL_DISK_PURGE)
+                elif early_ms > _STAMP_AGE_MS:
                     self.journal.violation(RULE, f"topic {topic_id} is purged {early_ms} ms early")
 
     def pending(self) -> Iterator[Finding]:

@@ -5,6 +5,7 @@ import random
 from typing import TYPE_CHECKING, Any
 
 from tests.simulation.combined.feature import Action, Draft, Feature
+from tests.simulation.excuses import Excuse
 from tests.virtual.sim_disk import SimDisk
 
 from strandline_broker.log.segments.segment import Segment
@@ -59,7 +60,9 @@ class ColdPages(Feature):
         was_just_loaded = any(
             path.startswith(loaded) for reads in cold_reads for loaded, _ in reads._outcomes
         )
-        if is_reader and not was_just_loaded:
+        if is_reader and was_just_loaded:
+            self.journal.excuse(Excuse.PAGE_EVICTED_AGAIN)
+        elif is_reader:
             self.journal.violation("event loop waits for a read", f"{path} in {' < '.join(callers[:12])}")
 
     def actions(self) -> dict[str, Action]:

@@ -1,6 +1,7 @@
 """Gives the share group a dead-letter topic, which sometimes does not accept letters. `Shares` checks the letters."""
 
 import asyncio
+import math
 import random
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -10,6 +11,7 @@ from tests.harness.share.dead_letters import Letter, letters_in
 from tests.harness.share.share_client import ACCEPT, GAP, REJECT
 from tests.simulation.combined.feature import Action, Draft, Feature
 from tests.simulation.combined.share_history import DELIVERY_LIMIT, LOCK_S, Delivery, Required, ShareHistory
+from tests.simulation.excuses import Excuse
 from tests.simulation.schedule import BROKERS, Step
 
 from strandline_broker.share.dead_letters import ACCEPTS_DEAD_LETTERS
@@ -78,6 +80,8 @@ def check_letters(
     payloads = defaultdict(set)
     for letter in letters:
         payloads[letter.topic, letter.partition, letter.offset].add((letter.key, letter.value))
+    for _ in range(len(letters) - len(payloads)):
+        group.excuse(Excuse.REPEATED_DEAD_LETTER)
     failed = {
         _address(delivery.log, delivery.offset) for delivery in group.deliveries if _may_have_failed(delivery)
     }
@@ -94,19 +98,23 @@ def check_letters(
             continue
         if (write.key, write.value) not in payloads[_address(record.log, record.offset)]:
             yield "missing dead letter", f"{record} was not accepted, and no letter has its payload"
-    # These records may have left the log. A reset, a truncation and a purge discard the letters that are due.
-    stable_logs = (
-        {record.log for record in required} - group.resets.keys() - {log for log, _ in group.elections}
-    )
-    for delivery in group.deliveries:
-        is_rejected = delivery.ack_type == REJECT and delivery.confirmed_at < delivery.acquired_at + LOCK_S
-        if (
-            not is_rejected
-            or delivery.log not in stable_logs
-            or (delivery.log, delivery.offset, delivery.id) in accepted
-        ):
+    # A rejected record needs a letter even if it has left the log since.
+    remaining_logs = {record.log for record in required}
+    for delivery in group.deliveries if required else ():  # A run that broke off has read no logs.
+        is_rejected = delivery.ack_type == REJECT and delivery.confirmed_at < math.inf
+        if not is_rejected or (delivery.log, delivery.offset, delivery.id) in accepted:
             continue
-        if not payloads[_address(delivery.log, delivery.offset)]:
+        write, found = history.writes[delivery.id], payloads[_address(delivery.log, delivery.offset)]
+        may_be_purged = delivery.log[0] in group.first_deleted_at and delivery.log not in remaining_logs
+        if (write.key, write.value) in found:
+            continue
+        if found:
+            group.excuse(Excuse.DEAD_LETTER_WITHOUT_PAYLOAD)
+        elif may_be_purged or group.may_have_dropped(delivery):
+            group.excuse(Excuse.DEAD_LETTER_DROPPED)
+        elif delivery.confirmed_at >= delivery.acquired_at + LOCK_S:
+            group.excuse(Excuse.LATE_ACKNOWLEDGEMENT)
+        else:
             yield "missing dead letter", f"{delivery} was rejected"
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from tests.harness.mutation.patching import Patch
 from tests.simulation.combined.feature import Action, Draft, Feature, World
+from tests.simulation.excuses import Excuse
 from tests.simulation.transactional_producer import ProducerFenced, TransactionalProducer, TransactionFailed
 
 from strandline_broker.coordinator import id_limit
@@ -62,10 +63,11 @@ class IdSeries(Feature):
         self.journal.count("ids expired early")
         if name not in list(self._taken_at)[:-_SUCCESSORS]:
             self.journal.violation("id expired early", f"{name} is not superseded")
-        elif (
-            not self._has_wrong_clocks and self.world.cluster.loop.time() - self._taken_at[name] < _AGE_S / 2
-        ):
-            self.journal.violation("id expired early", f"{name} is too young")
+        elif self.world.cluster.loop.time() - self._taken_at[name] < _AGE_S / 2:
+            if self._has_wrong_clocks:
+                self.journal.excuse(Excuse.EARLY_TIMEOUT)
+            else:
+                self.journal.violation("id expired early", f"{name} is too young")
 
     def actions(self) -> dict[str, Action]:
         """See `Feature.actions`."""

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from tests.harness.brokers.client_reports import REPORT_V, report_in, report_request
 from tests.harness.brokers.raw_client import FETCH_V, fetch, row
 from tests.simulation.combined.feature import Action, Draft, LastingFeature, World
+from tests.simulation.excuses import Excuse
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.schedule import BROKERS, Step
 
@@ -44,6 +45,8 @@ class IdleTopics(LastingFeature):
         super().__init__(world)
         self._client: SimClient | None = None
         self._used_ms: dict[str, int] = {}
+        self._unsaved: set[str] = set()
+        """The topics whose use the broker may not have saved."""
 
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
@@ -84,7 +87,9 @@ class IdleTopics(LastingFeature):
             if response is not None and not response.error_code and not row(response).error_code:
                 if node.process is process and await self._can_remember(node):
                     self.journal.event(f"{node.host} has served the only use of {topic}")
-                    self._used_ms[topic] = sent_ms
+                else:
+                    self._unsaved.add(topic)
+                self._used_ms[topic] = sent_ms
                 return
             await asyncio.sleep(_POLL_S)
 
@@ -114,7 +119,9 @@ class IdleTopics(LastingFeature):
         for topic, used_ms in self._used_ms.items():
             period_ms = now_ms - used_ms + _TOLERANCE_MS
             idle = find_idle(reports, period_ms).idle
-            self.journal.count("single uses checked")
+            self.journal.count("single uses checked", topic not in self._unsaved)
             self.journal.count("unused topics listed as idle", _UNUSED in idle)
-            if topic in idle:
+            if topic in idle and topic in self._unsaved:
+                self.journal.excuse(Excuse.UNSAVED_USE)
+            elif topic in idle:
                 self.journal.violation(RULE, f"{topic} was read in the last {period_ms} ms")

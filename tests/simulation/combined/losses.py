@@ -10,6 +10,7 @@ from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.combined.groups import GROUP
 from tests.simulation.combined.history import Outcome
 from tests.simulation.combined.tiering import TIERED
+from tests.simulation.excuses import Excuse
 from tests.simulation.frames import ChannelClosed
 
 from strandline_cluster.settings.group_config import JOIN_OFFSET_KEY, LOST_KEY
@@ -90,6 +91,8 @@ class Losses(Feature):
                 self.journal.violation(
                     "wrong loss count", f"{partition.log}: {lost} instead of {at_least} to {at_most}"
                 )
+            elif lost > at_least:
+                self.journal.excuse(Excuse.INEXACT_LOSS_COUNT)
             self.journal.count("loss counts checked")
             if lost:
                 self.journal.count("partitions with lost records")

@@ -14,6 +14,7 @@ import orjson
 from tests.simulation.combined.feature import FIRST_STEP_S, Action, Draft, LastingFeature
 from tests.simulation.combined.git import Git
 from tests.simulation.combined.tiering import QUIET_TOPIC
+from tests.simulation.excuses import Excuse
 from tests.simulation.schedule import BROKERS, Step
 from tests.virtual.store import MemoryStore
 from tests.virtual.store_server import Snapshot
@@ -242,6 +243,7 @@ class OldStore(LastingFeature):
         """Accept a takeover if the brokers have found the bucket newer, and wait for its end."""
         cluster = self.world.cluster
         while incident := conflict_of(cluster._state()).incident:
+            self.journal.excuse(Excuse.UNSAVED_BUCKET_STAMP)
             self.journal.event(f"-- accepts {incident}")
             obj = cluster.server.get(CLUSTER, cluster.name)
             await swap_annotation(MemoryStore(cluster.server), CLUSTER, obj, ANNOTATION_ACCEPT, incident)

@@ -9,9 +9,11 @@ from tests.simulation.combined import checks
 from tests.simulation.combined.clients import Reader, Recorder, write_plain, write_transactions
 from tests.simulation.combined.feature import Action, Draft, Feature, LivePartition, World
 from tests.simulation.combined.history import Replay, Write
+from tests.simulation.excuses import Excuse
 from tests.simulation.schedule import TransactionPlan, draw_step
 from tests.simulation.seats import Seat, Seats
 from tests.simulation.transaction_schedule import TRANSACTION_FAULTS
+from tests.simulation.transactions import fenced_for_nothing
 
 from strandline_broker.replica.partition import Partition
 from strandline_protocol.batch import iter_records
@@ -175,5 +177,9 @@ class Records(Feature):
         yield from checks.check_no_aborted_records(history)
         yield from checks.check_keys(history, self.journal.excuse)
         yield from checks.check_transactions_whole(history, self.journal.excuse)
+        seats, timeout_ms = self.world.seats, self.world.schedule.transactions.timeout_ms
+        for _ in fenced_for_nothing(seats.diaries, timeout_ms / 1000):
+            has_clock_fault = any("clock" in step.kind for step in self.world.schedule.steps)
+            self.journal.excuse(Excuse.EARLY_TIMEOUT if has_clock_fault else Excuse.UNEXPLAINED_FENCING)
         self.journal.count("records sent", len(history.writes))
         self.journal.count("records acked", sum(write.ack is not None for write in history.writes.values()))

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from tests.harness.share.share_client import ACCEPT, GAP, REJECT, RELEASE, RENEW
 from tests.simulation.combined.history import Outcome
+from tests.simulation.excuses import CountExcuse, Excuse
 
 from strandline_broker.log.state.epochs import LeaderEpochs
 
@@ -101,13 +102,16 @@ class Required(NamedTuple):
 class ShareHistory:
     """The history of one share group. Each `check_` method yields the broken rule and a description."""
 
-    def __init__(self, *, read_committed: bool) -> None:
+    def __init__(self, excuse: CountExcuse, *, read_committed: bool) -> None:
+        self.excuse = excuse
         self.read_committed = read_committed
         self.deliveries: list[Delivery] = []
         """In the order of acquisition."""
         self.resets: dict[TopicPartition, Reset] = {}
         self.elections: dict[Election, int] = {}
         """The offset from which each new leader lacks the records of its predecessor."""
+        self.first_deleted_at: dict[str, float] = {}
+        """When each topic was first deleted, by its label."""
 
     def _is_reset_between(self, first: Delivery, second: Delivery) -> bool:
         reset = self.resets.get(first.log)
@@ -122,14 +126,24 @@ class ShareHistory:
             for (log, epoch), end_offset in self.elections.items()
         )
 
+    def may_have_dropped(self, delivery: Delivery) -> bool:
+        """Return whether a reset or the record's truncation may have followed a delivery."""
+        reset = self.resets.get(delivery.log)
+        if reset is not None and delivery.acquired_at <= reset.ended_at:
+            return True
+        return any(
+            log == delivery.log and epoch > delivery.leader_epoch and end_offset <= delivery.offset
+            for (log, epoch), end_offset in self.elections.items()
+        )
+
     def _pairs(self, key: Callable[[Delivery], Hashable]) -> Iterator[tuple[Delivery, Delivery]]:
-        """Yield the pairs of deliveries with the same key, in order, unless a reset or a truncation separates them."""
+        """Yield the pairs of deliveries with the same key, in order, unless a reset separates them."""
         grouped = defaultdict(list)
         for delivery in self.deliveries:
             grouped[key(delivery)].append(delivery)
         for deliveries in grouped.values():
             for first, second in combinations(deliveries, 2):
-                if not (self._is_reset_between(first, second) or self._is_truncated_between(first, second)):
+                if not self._is_reset_between(first, second):
                     yield first, second
 
     def count_reused_offsets(self) -> int:
@@ -140,26 +154,35 @@ class ShareHistory:
     def check_confirmations(self) -> Iterator[Finding]:
         """A confirmed acknowledgement binds its leader and all later ones. It binds a deposed leader for later fetches."""
         for first, second in self._pairs(lambda one: (one.log, one.offset)):
-            is_deposed = second.leader_epoch < first.leader_epoch
-            if (second.requested_at if is_deposed else second.acquired_at) <= first.confirmed_at:
+            is_uncounted = first.ack_type == RELEASE and second.count <= first.count
+            if second.acquired_at <= first.confirmed_at or not (first.is_finished or is_uncounted):
                 continue
-            if first.is_finished:
-                yield "delivered after acknowledgement", f"{second} after {first}"
-            elif first.ack_type == RELEASE and second.count <= first.count:
-                yield "wrong delivery count", f"{second} after {first}"
+            if self._is_truncated_between(first, second):
+                self.excuse(Excuse.UNCLEAN_ELECTION)
+            elif second.leader_epoch < first.leader_epoch and second.requested_at <= first.confirmed_at:
+                self.excuse(Excuse.STALE_SHARE_DELIVERY)
+            else:
+                rule = "delivered after acknowledgement" if first.is_finished else "wrong delivery count"
+                yield rule, f"{second} after {first}"
 
     def check_locks(self) -> Iterator[Finding]:
         """A leader must not acquire a record that is locked."""
-        for first, second in self._pairs(lambda one: (one.log, one.offset, one.leader_epoch)):
+        for first, second in self._pairs(lambda one: (one.log, one.offset)):
+            if second.acquired_at >= first.locked_until:
+                continue
             # Deleting a topic releases its locks, and an undelete continues in the same epoch.
-            may_be_undeleted = "#" in first.log[0] and first.share_partition is not second.share_partition
-            if second.acquired_at < first.locked_until and not may_be_undeleted:
+            was_deleted = self.first_deleted_at.get(first.log[0], math.inf) <= second.acquired_at
+            if first.leader_epoch != second.leader_epoch:
+                self.excuse(Excuse.LOCK_LOST_IN_ELECTION)
+            elif was_deleted and first.share_partition is not second.share_partition:
+                self.excuse(Excuse.LOCK_LOST_IN_UNDELETE)
+            else:
                 yield "two locks", f"{second} during {first}"
 
     def check_counts(self) -> Iterator[Finding]:
         """While a share partition stays loaded, every delivery counts, even if its member dies."""
         for first, second in self._pairs(lambda one: (one.share_partition, one.offset)):
-            if second.count <= first.count:
+            if second.count <= first.count and not self._is_truncated_between(first, second):
                 yield "delivery not counted", f"{second} after {first}"
 
     def check_records(self, history: History) -> Iterator[Finding]:

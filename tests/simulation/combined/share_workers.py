@@ -26,6 +26,7 @@ from tests.simulation.admin import Admin
 from tests.simulation.combined.bucket_damage import KEPT
 from tests.simulation.combined.history import Outcome
 from tests.simulation.combined.share_history import LOCK_S, Delivery, Session, ShareHistory
+from tests.simulation.excuses import Excuse
 from tests.simulation.frames import ChannelClosed
 
 from strandline_protocol import cold
@@ -67,7 +68,6 @@ _FETCH_ERRORS = (
 _ACK_ERRORS = (
     *_FETCH_ERRORS,
     *COORDINATOR_ERRORS,
-    ErrorCode.INVALID_RECORD_STATE,
     ErrorCode.REQUEST_TIMED_OUT,
 )
 
@@ -81,7 +81,7 @@ class ShareGroup:
         self.world = world
         self.name = name
         self.topics = topics
-        self.history = ShareHistory(read_committed=read_committed)
+        self.history = ShareHistory(world.journal.excuse, read_committed=read_committed)
         self.configs: dict[str, str] = {}
         """Further group configs, which `start` applies."""
         self.declare: Callable[[str, dict[str, str]], None] | None = None
@@ -232,7 +232,10 @@ class Worker:
     def _expect(self, error: int, allowed: tuple[ErrorCode, ...], what: str) -> None:
         if error in _DENIED and self._world.principals:
             self.client.journal.count("share requests denied")
-        elif error and error not in allowed:
+            self.client.journal.excuse(Excuse.REQUEST_DENIED)
+        elif error in allowed:
+            self.client.journal.excuse(Excuse.RETRIABLE_ERROR)
+        elif error:
             text = f"{self.client.name}: {ErrorCode(error).name} for {what}"
             self.client.journal.violation("share request rejected", text)
 
@@ -315,7 +318,7 @@ class Worker:
         rows = share_client.rows(response)
         for partition, row in rows.items():
             if row.error_code == ErrorCode.CORRUPT_MESSAGE and self._may_be_damaged(partition):
-                client.journal.count("share fetches of damaged batches")  # the batch awaits its repair
+                client.journal.excuse(Excuse.MISREAD_SEGMENT)  # the batch awaits its repair
             else:
                 self._expect(row.error_code, _FETCH_ERRORS, f"a fetch of {partition}")
             if row.acquired_records:
@@ -416,7 +419,10 @@ class Worker:
             error = getattr(rows[partition], "acknowledge_error_code", rows[partition].error_code)
             if error == ErrorCode.INVALID_REQUEST and self._is_reloaded(found[0][0]):
                 error = ErrorCode.INVALID_RECORD_STATE  # the offsets are beyond all that were acquired since
-            self._expect(error, _ACK_ERRORS, f"an acknowledgement in {partition}")
+            if error == ErrorCode.INVALID_RECORD_STATE:
+                client.journal.excuse(Excuse.LATE_ACKNOWLEDGEMENT)
+            else:
+                self._expect(error, _ACK_ERRORS, f"an acknowledgement in {partition}")
             client.journal.event(
                 f"{client.name} acknowledges {found[0][0].log} {_batches(found)}: {ErrorCode(error).name}"
             )

@@ -28,6 +28,7 @@ from tests.simulation.combined.share_workers import (
     ShareGroup,
     find_coordinator,
 )
+from tests.simulation.excuses import Excuse
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.schedule import Step
 from tests.virtual.loop import current_process
@@ -36,7 +37,7 @@ from strandline_broker.replica.partition import Partition
 from strandline_broker.share import exhausted
 from strandline_broker.share_delivery.leader import SharePartitionLeader
 from strandline_cluster.bucket.flush import request_of
-from strandline_cluster.model import CLUSTER, Cluster
+from strandline_cluster.model import CLUSTER, PARTITION_SET, Cluster, PartitionSet
 from strandline_operator.controller.bucket.flush import request_flush
 from strandline_protocol.errors import ErrorCode
 
@@ -221,7 +222,11 @@ class Shares(Feature):
         group.suspensions -= 1
 
     def store_changed(self, kind: str, old: Object | None, new: Object | None) -> None:
-        """Note the start offsets that a requested flush must save."""
+        """Note the deleted topics, and the start offsets that a requested flush must save."""
+        if kind == PARTITION_SET and new is not None and (slice_ := PartitionSet.from_object(new)).deleting:
+            label = self.journal.label(slice_.topic_name, slice_.topic_id.bytes)
+            for group in self.world.share_groups:
+                group.history.first_deleted_at.setdefault(label, self.world.cluster.loop.time())
         if kind != CLUSTER or old is None or new is None:
             return
         if request_of(Cluster.from_object(new)) != request_of(Cluster.from_object(old)):
@@ -301,6 +306,14 @@ class Shares(Feature):
         for log, records in self._side_records.items():
             yield from records if log[0] in group.topics else ()
 
+    def _replaced(self, group: ShareGroup) -> Iterator[Required]:
+        """Yield the records of a final log that another replica's cleaner may have removed before their delivery."""
+        for replay in {replay.log: replay for replay in self.world.history.replays}.values():
+            if replay.compacted and replay.partition[0] in group.topics:
+                last_values = set(required_records(replay.log, replay.records, compacted=True))
+                records = required_records(replay.log, replay.records, compacted=False)
+                yield from (record for record in records if record not in last_values)
+
     def check(self) -> Iterator[Finding]:
         """See `Feature.check`."""
         for group in self.world.share_groups:
@@ -310,6 +323,8 @@ class Shares(Feature):
             yield from history.check_counts()
             yield from history.check_records(self.world.history)
             yield from history.check_finished(required)
+            for _ in history.check_finished(self._replaced(group)):
+                self.journal.excuse(Excuse.INDEPENDENT_COMPACTION)
             if group is self._group and self.world.letter_configs:
                 yield from check_letters(self.world.letters, history, required, self.world.history)
                 self.journal.count("dead letters", len(self.world.letters))

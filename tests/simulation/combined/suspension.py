@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from tests.simulation.combined.feature import Action, Draft, Feature, World
+from tests.simulation.excuses import Excuse
 
 from strandline_cluster.lifecycle.suspension import SuspensionPhase, suspension_of
 from strandline_cluster.model import CLUSTER_STATE, ClusterState
@@ -73,7 +74,11 @@ class Suspension(Feature):
         before, after = ClusterState.from_object(old), ClusterState.from_object(new)
         phases = suspension_of(before).phase, suspension_of(after).phase
         self.journal.count("suspensions", phases == (SuspensionPhase.STOPPING, SuspensionPhase.SUSPENDED))
-        if phases[0] and after.leaving != before.leaving and not before.recovery.is_frozen:
+        if not phases[0] or after.leaving == before.leaving:
+            return
+        if before.recovery.is_frozen:
+            self.journal.excuse(Excuse.LEAVING_BROKERS_CHANGE)
+        else:
             self.journal.violation("scaled while suspended", f"{before.leaving} became {after.leaving}")
 
     def pending(self) -> Iterable[Finding]:

@@ -95,7 +95,9 @@ class Tenants(Feature):
         world.side_topics.append(JOBS)
         writer = world.new_client("shop-writer", 0)
         world.principals |= dict.fromkeys((writer.name, f"{GROUP}-0"), f"User:{account('shop')}")
-        writer.process.spawn(write_side_topic(writer, world.history, JOBS, interval_s=2.0))
+        writer.process.spawn(
+            write_side_topic(writer, world.history, JOBS, interval_s=2.0, may_be_denied=True)
+        )
         ShareGroup(world, GROUP, [JOBS], read_committed=False).start(1)
 
     async def _share(self, details: dict[str, Any]) -> None:

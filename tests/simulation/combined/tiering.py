@@ -1,6 +1,7 @@
 """Tiered topics, faults of the bucket, DeleteRecords, and the upload deadline."""
 
 import asyncio
+import math
 import random
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -8,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from tests.simulation.combined import checks
 from tests.simulation.combined.feature import LAST_STEP_S, Action, Draft, Feature, LivePartition, World
 from tests.simulation.combined.points import SPAN
+from tests.simulation.excuses import Excuse
 from tests.simulation.schedule import BROKERS, Step, TopicPlan, draw_step
 from tests.simulation.tiering_schedule import TIER_FAULTS, tiering_settings
 
@@ -50,6 +52,7 @@ class Tiering(Feature):
         # The terms on which each partition has been able to upload without interruption, and since when.
         self._able: dict[TopicPartition, tuple[_Terms, float]] = {}
         self._late: set[TopicPartition] = set()
+        self._postponed: set[TopicPartition] = set()
 
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
@@ -98,27 +101,38 @@ class Tiering(Feature):
                 assert leader is not None
                 if not leader.log.config.tierable or leader.log.config.remote_log_copy_disable:
                     continue
+                relies_on_tails = self._may_rely_on_tails(partition)
+                state = checks.UploadState(log, self._uploaded_end(log), leader.last_stable_offset, -math.inf)
+                if relies_on_tails:
+                    self.journal.count("deadlines extended by the span", self._late_upload(state) is not None)
+                    state = state._replace(announced_tail_at=self.world.history.announced_tail_at)
                 # An open transaction holds back its whole segment, and a failed request waits for its backoff. Both
                 # have a limit of their own, which `pending` enforces.
                 if leader.last_stable_offset < leader.log.end_offset or self.world.tiers.failing(leader):
+                    self._excuse_if_overdue(state)
                     continue
-                terms = _Terms(leader.leader_epoch, self._may_rely_on_tails(partition))
+                terms = _Terms(leader.leader_epoch, relies_on_tails)
                 former_terms, since = able_before.get(log, (None, now))
                 since = since if former_terms == terms else now
                 self._able[log] = (terms, since)
-                state = checks.UploadState(log, self._uploaded_end(log), leader.last_stable_offset, since)
-                if terms.relies_on_tails:
-                    is_overdue = any(
-                        checks.check_upload_deadline(self.world.history, state, self._deadline_s, now)
-                    )
-                    self.journal.count("deadlines extended by the span", is_overdue)
-                    state = state._replace(announced_tail_at=self.world.history.announced_tail_at)
                 self.journal.count("upload deadlines checked", state.uploaded_end < state.last_stable_offset)
-                for finding in checks.check_upload_deadline(self.world.history, state, self._deadline_s, now):
-                    if log not in self._late:
-                        self._late.add(log)
-                        self.journal.violation(*finding)
+                finding = self._late_upload(state._replace(able_since=since))
+                if finding is None:
+                    self._excuse_if_overdue(state)
+                elif log not in self._late:
+                    self._late.add(log)
+                    self.journal.violation(*finding)
             await asyncio.sleep(_POLL_S)
+
+    def _late_upload(self, state: checks.UploadState) -> Finding | None:
+        now = self.world.cluster.loop.time()
+        return next(checks.check_upload_deadline(self.world.history, state, self._deadline_s, now), None)
+
+    def _excuse_if_overdue(self, state: checks.UploadState) -> None:
+        """Count a partition once if it misses its deadline while, or shortly after, its leader cannot upload."""
+        if state.log not in self._postponed and self._late_upload(state):
+            self._postponed.add(state.log)
+            self.journal.excuse(Excuse.POSTPONED_UPLOAD)
 
     def _may_rely_on_tails(self, partition: LivePartition) -> bool:
         assert partition.leader is not None

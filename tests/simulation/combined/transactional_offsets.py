@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from tests.simulation import messages
 from tests.simulation.combined.feature import Action, Draft, Feature, LivePartition, World
+from tests.simulation.excuses import Excuse
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.probes import read_batches
 from tests.simulation.schedule import Step
@@ -190,7 +191,10 @@ class TransactionalOffsets(Feature):
         (row,) = response.topics[0].partitions
         if not row.error_code:
             has_proof = could_prove and self._can_prove_leadership(coordinator)
-            at_least = _NO_OFFSET if is_deposed and not has_proof else confirmed
+            at_least = confirmed
+            if row.committed_offset < confirmed and is_deposed and not has_proof:
+                self.journal.excuse(Excuse.STALE_GROUP_OFFSET)
+                at_least = _NO_OFFSET
             self._check(group, row.committed_offset, at_least, f"broker {coordinator}")
 
     def _is_deposed(self, broker_id: int) -> bool:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from tests.simulation import probes
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
+from tests.simulation.excuses import Excuse
 from tests.simulation.schedule import BROKERS, VOLUME_ROLLBACKS, Step
 
 from strandline_broker.log.state.small_files import SMALL_FILES
@@ -140,7 +141,9 @@ class Volumes(Feature):
             record_repair(problems, partition, tier, what)
 
         def noted_loss(problems: Problems, partition: Any, tier: Tier, what: str) -> None:
-            if tier is Tier.VOLUME and self.world.topic_name(partition[0]) not in self.journal.unclean:
+            if tier is Tier.VOLUME and self.world.topic_name(partition[0]) in self.journal.unclean:
+                self.journal.excuse(Excuse.UNCLEAN_ELECTION)
+            elif tier is Tier.VOLUME:
                 self.journal.violation("loss reported despite a good copy", what)
             record_loss(problems, partition, tier, what)
 
@@ -161,6 +164,7 @@ class Volumes(Feature):
 
     def _reject_if_damaged(self, log: Log) -> None:
         if any(self._damage_in(log)):
+            self.journal.excuse(Excuse.DAMAGED_BATCH_READ)
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "the client has found a damaged batch")
 
     @contextlib.contextmanager

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
+from tests.simulation.excuses import Excuse
 from tests.simulation.mirroring.history import OWN
 from tests.simulation.mirroring.schedule import COMPACTED, LONG_TOMBSTONES_MS, TIERED, UNCLEAN
 from tests.virtual.seams import EPOCH_MS
@@ -41,9 +42,13 @@ def check_offsets_in_status(world: World, status: MirrorStatus) -> Iterator[Find
                 continue  # another copier may have promoted it, after which producers move its end
             if row.copied is not None and row.copied > observer.highest_copied[key]:
                 yield "false status", f"{key}: {row}, but the copy ends at {observer.highest_copied[key]}"
-            if row.source_end is not None and row.observed_ms is not None and topic.name != UNCLEAN:
+            if row.source_end is not None and row.observed_ms is not None:
                 history, time = observer.current(key), (row.observed_ms - EPOCH_MS) / 1000
-                if not history.end_at(time - _ROUNDING_S) <= row.source_end <= len(history.entries):
+                if history.end_at(time - _ROUNDING_S) <= row.source_end <= len(history.entries):
+                    continue
+                if topic.name == UNCLEAN:
+                    world.journal.excuse(Excuse.MIRROR_OF_UNCLEAN_TOPIC)
+                else:
                     yield "false status", f"{key}: {row}, but the source ended at {history.end_at(time)}"
 
 
@@ -104,10 +109,11 @@ def check_promotion(world: World, topic: TopicStatus) -> Iterator[Finding]:
         )
         if row.copied != end:
             yield "false status", f"{key}: {row}, but the copy ends at {end}"
-        elif (row.open_transaction is None) != (first_open is None) and not (
-            is_removed or _has_retention(world, key)
-        ):
-            yield "false status", f"{key}: {row}, but the first open transaction is at {first_open}"
+        elif (row.open_transaction is None) != (first_open is None):
+            if is_removed or _has_retention(world, key):
+                world.journal.excuse(Excuse.MIRROR_OPEN_TRANSACTION)
+            else:
+                yield "false status", f"{key}: {row}, but the first open transaction is at {first_open}"
         world.journal.count("transactions aborted by a promotion", row.open_transaction is not None)
         if topic.forced:
             continue
@@ -169,9 +175,10 @@ def check_records(
     elif committed and world.is_restored:
         # A transaction that began in the bucket gets the source's outcome, even if its marker was not copied again.
         later, seen = history.outcomes(len(history.entries)), {record.offset for record in found}
-        outcomes |= {
-            at: True for at, outcome in outcomes.items() if outcome is None and later[at] and at in seen
-        }
+        for offset in sorted(seen & outcomes.keys()):
+            if outcomes[offset] is None and later[offset]:
+                world.journal.excuse(Excuse.MIRROR_OUTCOME_FROM_BUCKET)
+                outcomes[offset] = True
     expected = [
         history.entries[offset].record
         for offset, outcome in sorted(outcomes.items())
@@ -179,15 +186,47 @@ def check_records(
     ]
     world.journal.count("records compared", len(found))
     world.journal.count("aborted records hidden", committed * list(outcomes.values()).count(False))
+    missing = [record for record in expected if record not in found]
     if wrong := [record for record in found if record not in expected]:
         yield "wrong record", f"{where}: {wrong[0]}"
-    elif key[0] != COMPACTED and found != expected:
-        yield "record missing", f"{where}: {next(record for record in expected if record not in found)}"
+    elif lost := [record for record in missing if not _may_be_compacted(world, key, record)]:
+        yield "record missing", f"{where}: {lost[0]}"
+    elif found != [record for record in expected if record not in missing]:
+        yield "wrong record", f"{where}: the records are repeated or out of order"
     elif committed and end == len(history.entries) and _values(found) != _values(expected):
         # Before the end, the source's compaction may have removed a value because of a record that is not copied.
         yield "wrong value", f"{where}: {_values(found)} instead of {_values(expected)}"
-    if consumed.log_start > observer.source_starts[key] and not has_time_retention(world, key):
+    else:
+        for _ in missing:
+            world.journal.excuse(Excuse.MIRROR_LACKS_COMPACTED)
+    if consumed.log_start > observer.source_starts[key] and not _has_expired(world, key, consumed.log_start):
         yield "record missing", f"{where}: the log starts at {consumed.log_start}"
+
+
+def _may_be_compacted(world: World, key: TopicPartition, record: Record) -> bool:
+    """Return whether the cleaner of either cluster may have removed a record."""
+    if key[0] != COMPACTED:
+        return False
+    observer = world.observer
+    history = observer.history_of_copy(key)
+    is_committed = history.outcomes(observer.copies[key].end)[record.offset]
+    is_replaced = any(
+        offset > record.offset and outcome and history.entries[offset].record.key == record.key
+        for offset, outcome in history.outcomes(len(history.entries)).items()
+    )
+    is_deleted = record.offset < observer.source_starts[key]
+    return record.value is None or not is_committed or is_replaced or is_deleted
+
+
+def _has_expired(world: World, key: TopicPartition, log_start: int) -> bool:
+    """Return whether the target's own retention may have deleted the copied records below `log_start`."""
+    if not has_time_retention(world, key):
+        return False
+    observer = world.observer
+    expired_before_ms = EPOCH_MS + round(world.loop.time() * 1000) - _setting(world, TIERED, "retention.ms")
+    end = min(log_start, observer.copies[key].end)
+    entries = observer.history_of_copy(key).entries[observer.source_starts[key] : end]
+    return all(entry.is_marker or entry.record.timestamp <= expired_before_ms for entry in entries)
 
 
 def check_group_offset(world: World, offset: int, *, must_be_current: bool) -> Iterator[Finding]:

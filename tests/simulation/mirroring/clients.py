@@ -5,9 +5,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
 from tests.simulation import messages
+from tests.simulation.fetch_errors import check_fetch_error
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.mirroring.schedule import COMPACTED
-from tests.simulation.producer import REQUEST_TIMEOUT_MS
+from tests.simulation.producer import REQUEST_TIMEOUT_MS, check_write_error
 from tests.simulation.transactional_producer import ProducerFenced, TransactionalProducer, TransactionFailed
 
 from strandline_protocol.batch import Record, build_batch, iter_batches, iter_records, read_end_txn_marker
@@ -46,8 +47,10 @@ async def _choose_partition(client: SimClient, topics: tuple[str, ...]) -> Topic
     return client.rng.choice(known)
 
 
-async def produce(client: SimClient, key: TopicPartition, batch: bytes) -> messages.Produced:
-    """Send one batch with `acks=all`, once."""
+async def produce(
+    client: SimClient, key: TopicPartition, batch: bytes, *, expected: ErrorCode = ErrorCode.NONE
+) -> messages.Produced:
+    """Send one batch with `acks=all`, once. Any error other than `expected` must be retriable."""
     produced = messages.Produced(ErrorCode.LEADER_NOT_AVAILABLE, -1)
     if (leader := client.leader(key)) is not None:
         client.journal.count("produce requests")
@@ -58,6 +61,8 @@ async def produce(client: SimClient, key: TopicPartition, batch: bytes) -> messa
                 _DELIVERY_S,
             )
             produced = messages.read_produced(response)
+            if produced.error not in (ErrorCode.NONE, expected):
+                check_write_error(client, key, produced.error)
         except ChannelClosed:
             pass
     if produced.error:
@@ -177,7 +182,10 @@ async def _fetch(
         return None
     (fetched,) = messages.read_fetched(response)
     is_out_of_range = fetched.error == ErrorCode.OFFSET_OUT_OF_RANGE and fetched.log_start > offset
-    return fetched if not fetched.error or is_out_of_range else None
+    if fetched.error and not is_out_of_range:
+        check_fetch_error(client.journal, leader, offset, fetched)
+        return None
+    return fetched
 
 
 def _take_records(fetched: messages.Fetched, offset: int, records: list[Record]) -> int:

@@ -7,8 +7,9 @@ except through retention.
 
 import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
+from tests.simulation.excuses import Excuse
 from tests.simulation.mirroring.changes import Fact
 from tests.simulation.mirroring.checks import Finding, has_time_retention
 from tests.simulation.mirroring.schedule import UNCLEAN
@@ -45,15 +46,25 @@ def check_differences(
         if (theirs is None or is_replaced) and not re.search("not compared|created again", named):
             yield "difference not named", f"{topic.name} has lost its source: {topic}"
         return
-    if "not compared" in named and not is_excused:
+    if "not compared" in named and is_excused:
+        journal.excuse(Excuse.FORCED_PROMOTION_REPORT)
+    elif "not compared" in named:
         yield "not compared", f"both clusters were available: {topic}"
-    for fact, (in_source, in_target) in _settled_facts(world, topic.name, theirs, ours).items():
+    for fact, (in_source, in_target, changed_at) in _facts(world, topic.name, theirs, ours).items():
         part, pattern = _SENTENCES[fact.kind]
         is_named = re.search(pattern.format(re.escape(fact.name)), named, re.MULTILINE)
         text = f"{fact} is {in_source} in the source and {in_target} in the target: {topic}"
+        if changed_at + PROPAGATION_S >= world.requested_at:
+            if (in_source != in_target) != bool(is_named):
+                journal.excuse(Excuse.LATE_SOURCE_CHANGE)
+            continue
         journal.count("facts compared")
         if in_source == in_target:
-            if is_named and fact.kind != "start" and not is_excused:
+            if not is_named or fact.kind == "start":
+                continue
+            if is_excused:
+                journal.excuse(Excuse.FORCED_PROMOTION_REPORT)
+            else:
                 yield "false difference", text
         elif fact.kind == "start" and in_source > in_target and not topic.forced:
             yield "purged records kept", text
@@ -65,10 +76,16 @@ def check_differences(
             yield "difference not named", text
 
 
-def _settled_facts(
-    world: World, topic: str, theirs: dict[Fact, Any], ours: dict[Fact, Any]
-) -> dict[Fact, tuple[Any, Any]]:
-    """Return both values of the topic's facts that the source has not changed since the request."""
+class _Compared(NamedTuple):
+    """Both values of a fact, and when the source last changed it."""
+
+    in_source: Any
+    in_target: Any
+    changed_at: float
+
+
+def _facts(world: World, topic: str, theirs: dict[Fact, Any], ours: dict[Fact, Any]) -> dict[Fact, _Compared]:
+    """Return the facts of a topic."""
     observer, changed_at = world.observer, world.administrator.changed_at.copy()
     values = {
         fact: (theirs.get(fact), ours.get(fact))
@@ -89,6 +106,4 @@ def _settled_facts(
         if topic == UNCLEAN and world.requested_at < world.schedule.duration_s:
             del values[history]  # an election may have truncated the source later
             values.pop(end, None)
-    return {
-        fact: both for fact, both in values.items() if changed_at[fact] + PROPAGATION_S < world.requested_at
-    }
+    return {fact: _Compared(*both, changed_at[fact]) for fact, both in values.items()}

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from tests.harness.brokers.partition_probes import probed
 from tests.harness.mutation.patching import patched
+from tests.simulation.excuses import Excuse
 from tests.simulation.mirroring import checks, clients, differences
 from tests.simulation.mirroring.changes import Administrator
 from tests.simulation.mirroring.history import OWN
@@ -95,20 +96,25 @@ class MirrorScenario:
                     self._journal.count("statuses checked")
                     self._report(checks.check_offsets_in_status(world, host.copier.status()))
             if site is not world.target:
-                # A restore may return an older offset.
-                site, self._group_offset = world.target, -1
+                site, lost_offset, self._group_offset = world.target, self._group_offset, -1
                 client = site.client("watcher")
-                client.process.spawn(self._watch_group(client))
+                client.process.spawn(self._watch_group(client, lost_offset))
 
-    async def _watch_group(self, client: SimClient) -> None:
+    async def _watch_group(self, client: SimClient, lost_offset: int) -> None:
+        """Check the group's offset in one target. `lost_offset` is the last one in the target that it replaces."""
         highest = -1
         while True:
             await asyncio.sleep(_WATCH_S)
             if (offset := await clients.committed_offset(client, TIERED)) is not None:
                 self._journal.count("group offsets compared")
                 self._report(checks.check_group_offset(self._world, offset, must_be_current=False))
-                if offset < highest and not self._world.journal.counts["fault second-copier"]:
+                if offset < highest and self._journal.counts["fault second-copier"]:
+                    self._journal.excuse(Excuse.SECOND_COPIER_REWINDS)
+                elif offset < highest:
                     self._journal.violation("group rewound", f"from offset {highest} to {offset}")
+                elif offset < lost_offset:
+                    self._journal.excuse(Excuse.UNFLUSHED_OFFSET)
+                lost_offset = -1
                 self._group_offset, highest = offset, max(highest, offset)
 
     async def _run_steps(self) -> None:
@@ -159,6 +165,7 @@ class MirrorScenario:
                 reason = checks.stall_of(topic, row)
                 if count := reason and checks.justify_stall(world, (topic.name, row.partition), reason):
                     self._journal.count(count)
+                    self._journal.excuse(Excuse.MIRROR_STALLS)
         if not world.spec.promote:
             async with asyncio.timeout(WITHIN_S):
                 client = world.target.client("standby-consumer")
@@ -172,9 +179,10 @@ class MirrorScenario:
 
     async def _expect_rejection(self, client: SimClient) -> None:
         batch = build_batch([Record(timestamp=client.now_ms(), key=OWN)])
+        expected = ErrorCode.POLICY_VIOLATION
         while (
-            error := (await clients.produce(client, (TIERED, 0), batch)).error
-        ) != ErrorCode.POLICY_VIOLATION:
+            error := (await clients.produce(client, (TIERED, 0), batch, expected=expected)).error
+        ) != expected:
             if not error:
                 self._journal.violation("written while following", "a producer's batch was acknowledged")
                 return

@@ -4,6 +4,7 @@ import pytest
 from tests.checks.history import Key
 from tests.simulation.checkers import check_history, check_offsets
 from tests.simulation.consumer import Follower, Position
+from tests.simulation.excuses import Excuse
 from tests.simulation.journal import Commit, Committed, Journal, parse_value, value_of
 from tests.simulation.messages import Fetched, Leader
 
@@ -82,7 +83,7 @@ def test_a_deposed_coordinator_may_return_stale_but_not_invented_offsets(offset:
     found.commits[PARTITION] = [Commit(5, 1.0, 2.0), Commit(9, 3.0, 4.0)]
     found.committed[PARTITION] = [Committed(offset, 5.0, 6.0, unaware=True)]
     check_offsets(found)
-    assert found.counts["stale offsets"] == right
+    assert found.counts[Excuse.STALE_GROUP_OFFSET.counter] == right
     assert bool(found.violations) is not right
     found.committed[PARTITION] = [Committed(offset, 5.0, 6.0)]
     check_offsets(found)

@@ -34,7 +34,7 @@ def confirmed(at, ack_type=ACCEPT, **fields):
 
 
 def history(*deliveries, read_committed=False):
-    result = ShareHistory(read_committed=read_committed)
+    result = ShareHistory(lambda excuse: None, read_committed=read_committed)
     result.deliveries += deliveries
     return result
 
