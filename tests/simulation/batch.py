@@ -12,6 +12,7 @@ from tests.simulation.journal import OPERATIONS
 from tests.simulation.modes import schedule_of
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.schedule import Schedule
+from tests.simulation.severity import Severity, severity_of
 from tests.simulation.simulation import Verdict, run_schedule
 from tests.simulation.tiering_schedule import ALL_FAULTS
 from tests.simulation.transaction_schedule import TRANSACTION_FAULTS
@@ -46,6 +47,11 @@ class Result:
         return not self.violations
 
     @property
+    def severity(self) -> Severity:
+        """The worst severity of a failed run's violations."""
+        return severity_of(self.rules)
+
+    @property
     def command(self) -> str:
         """The command that repeats this run with a trace."""
         mutant = f" --mutant {self.mutant}" if self.mutant else ""
@@ -74,10 +80,11 @@ def run_seed(task: tuple[int, str]) -> Result:
 def _result(schedule: Schedule, mutant: str, *, halt: bool) -> Result:
     started = time.process_time()
     verdict = run_schedule(schedule, halt=halt)
+    safety_first = sorted(verdict.violations, key=lambda violation: violation.severity is not Severity.SAFETY)
     return Result(
         schedule.seed,
         mutant,
-        [str(violation) for violation in verdict.violations],
+        [str(violation) for violation in safety_first],
         sorted({violation.rule for violation in verdict.violations}),
         verdict.counts,
         verdict.digest,

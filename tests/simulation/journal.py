@@ -11,10 +11,12 @@ from dataclasses import dataclass, field
 from tests.checks.history import Ack, History, Key, Read, Send
 from tests.simulation.causes import Causes
 from tests.simulation.excuses import Excuse
+from tests.simulation.severity import Severity, severity_of
 
 TopicPartition = tuple[str, int]
 
 MAX_EXAMPLES = 20
+"""How many violations of each severity a run keeps."""
 OPERATIONS = ("produce requests", "acks=1 requests", "fetch requests", "commits", "group joins")
 """The requests that count as client operations. Metadata, heartbeats and similar requests do not."""
 
@@ -65,6 +67,11 @@ class Violation:
     at: float
     rule: str
     text: str
+
+    @property
+    def severity(self) -> Severity:
+        """What the rule protects."""
+        return severity_of([self.rule])
 
     def __str__(self) -> str:
         return f"{self.at:10.6f} {self.rule}: {self.text}"
@@ -129,8 +136,8 @@ class Journal:
     def violation(self, rule: str, text: str) -> None:
         """Record a violation."""
         self.counts[f"violation: {rule}"] += 1
-        if len(self.violations) < MAX_EXAMPLES:
-            found = Violation(self.time(), rule, text)
+        found = Violation(self.time(), rule, text)
+        if sum(other.severity is found.severity for other in self.violations) < MAX_EXAMPLES:
             self.violations.append(found)
             self.event(f"VIOLATION {rule}: {text}")
             if self.on_violation is not None:

@@ -22,6 +22,7 @@ from tests.simulation.batch import Result, run_many, shrink
 from tests.simulation.modes import MODES, SEEDS_PER_MODE, SEEDS_PER_SERIES, schedule_of
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.schedule import Schedule
+from tests.simulation.severity import Severity
 from tests.simulation.simulation import Verdict, run_schedule
 from tests.simulation.summary import Summary, to_line
 
@@ -108,7 +109,7 @@ def _run_seeds(seeds: range, mutant: str, jobs: int, record: Path | None) -> int
 
 
 def _print_failure(result: Result) -> None:
-    print(f"seed {result.seed} fails; repeat it with `{result.command}`")
+    print(f"seed {result.seed} fails on {result.severity}; repeat it with `{result.command}`")
     for text in result.violations[:EXAMPLES_SHOWN]:
         print(f"  {text[:300]}")
     sys.stdout.flush()
@@ -138,8 +139,11 @@ def _print_verdict(verdict: Verdict) -> None:
         f"seed {verdict.seed}: {'ok' if verdict.ok else 'FAILED'} after {verdict.virtual_s:.1f} virtual seconds"
     )
     print(f"digest {verdict.digest}")
-    for violation in verdict.violations:
-        print(f"  {violation}")
+    for severity in Severity:
+        if violations := [violation for violation in verdict.violations if violation.severity is severity]:
+            print(f"failures of {severity}:")
+            for violation in violations:
+                print(f"  {violation}")
     print(", ".join(f"{name} {count}" for name, count in sorted(verdict.counts.items())))
 
 

@@ -16,7 +16,9 @@ from tests.simulation.chain_ends import CHAIN_ENDED
 from tests.simulation.combined.lost_cluster import LOST_TIME
 from tests.simulation.combined.mode import COMBINED_COUNTS
 from tests.simulation.combined.tails import Tails
+from tests.simulation.excuses import Excuse
 from tests.simulation.mirroring.schedule import COUNTS as MIRROR_COUNTS
+from tests.simulation.severity import Severity
 
 _SHOWN = (
     "records sent", "records acked", "records in the logs", "commits", "group joins", "elections",
@@ -43,7 +45,8 @@ class Summary:
 
     def __init__(self) -> None:
         self.schedules = 0
-        self.failed: list[int] = []
+        self.failed: dict[int, Severity] = {}
+        """By seed."""
         self.counts: Counter[str] = Counter()
         self.cpu_s = 0.0
         self._forms: Counter[str] = Counter()
@@ -68,7 +71,7 @@ class Summary:
             if name.startswith(LOST_TIME):
                 self._lost_ms += [(int(name.removeprefix(LOST_TIME)), result.seed)] * count
         if not result.ok:
-            self.failed.append(result.seed)
+            self.failed[result.seed] = result.severity
 
     def lines(self) -> Iterator[str]:
         """Yield the summary as text."""
@@ -103,8 +106,23 @@ class Summary:
             ]
             if kinds:
                 yield f"{title}: " + ", ".join(f"{name} {count:,}" for name, count in kinds)
-        if self.failed:
-            yield f"failing seeds: {' '.join(map(str, sorted(self.failed)))}"
+        yield from self._excuse_lines()
+        if not self.failed:
+            return
+        for severity in Severity:
+            seeds = sorted(seed for seed, found in self.failed.items() if found is severity)
+            yield f"seeds that fail on {severity}: {' '.join(map(str, seeds)) or 'none'}"
+
+    def _excuse_lines(self) -> Iterator[str]:
+        uses = Counter({excuse: self.counts[excuse.counter] for excuse in Excuse})
+        for title, can_hide_loss in (("excuses that can hide a loss", True), ("other excuses", False)):
+            used = [
+                f"{excuse.name} {count:,}"
+                for excuse, count in uses.most_common()
+                if count and excuse.value.can_hide_loss is can_hide_loss
+            ]
+            yield f"{title}: {', '.join(used) or 'none'}"
+        yield f"unused excuses: {' '.join(excuse.name for excuse in Excuse if not uses[excuse]) or 'none'}"
 
     def _tail_lines(self) -> Iterator[str]:
         shown = ", ".join(f"{name} {self.counts[name]:,}" for name in Tails.counts)
