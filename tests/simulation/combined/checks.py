@@ -107,8 +107,8 @@ def _allowed_values(
             allowed[write.key], last_offsets[write.key] = [write.value], ack.offset
         elif write.transaction.outcome is Outcome.UNKNOWN:
             allowed.setdefault(write.key, [None]).append(write.value)
-    # Without an acknowledgement in this log the offset is unknown. A value must show that it came last. A tombstone
-    # cannot, because compaction removes it.
+    # Without an acknowledgement in this log the offset is unknown. A value must show that it came last. Compaction
+    # removes a tombstone, so a leader must have been seen to append it after the last committed write.
     offsets = {seen.id: seen.offset for seen in replay.records}
     for write in history.writes.values():
         if (
@@ -117,9 +117,9 @@ def _allowed_values(
             and write.transaction.outcome is not Outcome.ABORTED
         ):
             offset = offsets.get(write.id)
-            if offset is None and not (write.tombstone and replay.compacted):
-                continue
-            if offset is None or offset > last_offsets.get(write.key, -1):
+            if offset is None and write.tombstone and replay.compacted:
+                offset = max((at for log, at in write.appended_at if log == replay.log), default=None)
+            if offset is not None and offset > last_offsets.get(write.key, -1):
                 allowed.setdefault(write.key, [None]).append(write.value)
     return allowed
 

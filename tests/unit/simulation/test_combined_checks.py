@@ -234,3 +234,17 @@ def test_only_an_older_restored_offset_needs_an_excuse(run, offset, excuses):
     run.history.add_commit("g", PLAIN, 20, 3.0).acknowledged_at = 4.0
     assert run.rules(checks.check_restored_offsets, {("g", PLAIN): offset}, {PLAIN: 99}, 2.5) == []
     assert run.excuses == excuses
+
+
+@pytest.mark.parametrize(
+    ("appended_at", "rules"),
+    [([(COMPACTED, 6)], []), ([(COMPACTED, 4)], ["wrong value"]), ([], ["wrong value"])],
+)
+def test_an_unacknowledged_tombstone_deletes_only_an_earlier_value(run, appended_at, rules):
+    run.write(COMPACTED, 5)
+    tombstone = run.write(
+        COMPACTED, 0, tombstone=True, transaction=run.begin(Outcome.UNKNOWN), acknowledged=False
+    )
+    run.history.writes[tombstone.id].appended_at = appended_at
+    run.replay(COMPACTED)
+    assert run.rules(checks.check_keys) == rules
