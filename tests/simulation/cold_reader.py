@@ -1,7 +1,7 @@
 """A simulated consumer of old records, which starts at the log start offset, seeks backwards and looks up timestamps.
 
-Most of its reads are served from the bucket. After the other clients stop, it reads the whole log once more. `Simulation`
-uses it in tiering schedules.
+Most of its reads are served from the bucket. After the other clients stop, it looks up one more timestamp and reads the
+whole log again. `Simulation` uses it in tiering schedules.
 """
 
 import asyncio
@@ -65,7 +65,10 @@ class ColdReader:
                 await asyncio.sleep(rng.uniform(0.02, 0.1))
             if client.stopping:
                 for partition in self._partitions:
-                    if partition not in self.finishing and await self._to_the_start(partition):
+                    if partition in self.finishing:
+                        continue
+                    await self._to_a_time(partition)
+                    if await self._to_the_start(partition):
                         self.finishing.add(partition)
             elif rng.random() < self._jump_chance:
                 await self._jump(rng.choice(self._partitions))

@@ -30,11 +30,13 @@ class Excuse(Enum):
         "older group offset.",
         "stale reads of an isolated leader ([invariant 3](../../docs/design.md#invariants))",
         can_hide_loss=True,
+        mutants=("successor-lacks-offsets",),
     )
     STALE_LOOKUP = Terms(
         "A deposed leader finds no record in a lookup by time.",
         "stale reads of an isolated leader ([invariant 3](../../docs/design.md#invariants))",
         can_hide_loss=True,
+        mutants=("successor-finds-no-record",),
     )
     STALE_SHARE_DELIVERY = Terms(
         "A deposed leader delivers a record to a share fetch that was sent before its successor confirmed the "
@@ -64,11 +66,13 @@ class Excuse(Enum):
         "while. A share group gets its truncated offsets again.",
         "Kafka's `unclean.leader.election.enable`",
         can_hide_loss=True,
+        mutants=("keeps-its-log",),
     )
     UNKNOWN_OUTCOME = Terms(
         "A write, commit or acknowledgement without a response takes effect or not.",
         "an unknown outcome, as in Kafka",
         can_hide_loss=True,
+        mutants=("aborted-write-replaces-value",),
     )
     UNEXPLAINED_FENCING = Terms(
         "In a combined schedule, a producer is fenced without a successor or a timeout.",
@@ -90,6 +94,7 @@ class Excuse(Enum):
         "A deleted topic is purged within its grace period after a disk was nearly full.",
         "a purge that frees a full volume",
         can_hide_loss=True,
+        mutants=("purge-before-the-disk-is-full",),
     )
     RETRIABLE_ERROR = Terms(
         "A fetch gets an error about stale metadata. A write, an offset lookup or a share request gets a "
@@ -133,6 +138,7 @@ class Excuse(Enum):
         "a position in another log, and [what cannot be "
         "detected](../../docs/limitations.md#older-backups-and-clones)",
         can_hide_loss=True,
+        mutants=("out-of-range-beside-a-recreated-topic",),
     )
     DELETED_OBJECT = Terms(
         "After an object of its partition was deleted, a fetch gets KAFKA_STORAGE_ERROR from a deposed leader, "
@@ -169,11 +175,14 @@ class Excuse(Enum):
         "values.",
         "[independent compaction](../../docs/design/log.md#compaction-and-replicas), as in Kafka",
         can_hide_loss=True,
+        mutants=("last-value-compacted",),
     )
     RECREATED_TOPIC_OFFSETS = Terms(
-        "Group offsets of a recreated topic are not compared.",
+        "A restore lacks an offset that was committed while the brokers' views had different topics of that name."
+        " Two members commit for a partition of a topic that has been recreated.",
         "Kafka's commits by topic name",
         can_hide_loss=True,
+        mutants=("recreation-overwrites-offsets",),
     )
     INEXACT_LOSS_COUNT = Terms(
         "A loss count exceeds the committed records that the group has certainly missed, but not the deleted "
@@ -223,12 +232,14 @@ class Excuse(Enum):
         "A dead letter lacks the payload of a record that was deleted, replaced or truncated.",
         "[dead letters](../../docs/guides/share-groups.md#dead-letters)",
         can_hide_loss=True,
+        mutants=("letter-without-its-payload",),
     )
     DEAD_LETTER_DROPPED = Terms(
         "A rejected record has no dead letter if a reset, the record's truncation or the topic's purge followed "
         "its delivery.",
         "[dead letters](../../docs/guides/share-groups.md#dead-letters)",
         can_hide_loss=True,
+        mutants=("letters-dropped-after-a-reset",),
     )
     POSTPONED_UPLOAD = Terms(
         "An upload misses its deadline during an election, an open transaction or a backoff.",
@@ -236,16 +247,19 @@ class Excuse(Enum):
         can_hide_loss=False,
     )
     UNACKNOWLEDGED_TOMBSTONE = Terms(
-        "A restore to a point lacks a compacted value if an unacknowledged tombstone for its key was sent to that"
-        " partition, and not aborted.",
+        "A restore to a point lacks a compacted value if a leader appended an unacknowledged tombstone for its "
+        "key after that value and before the restored end, and the tombstone was not aborted.",
         "an unknown outcome, as in Kafka",
         can_hide_loss=True,
+        mutants=("rejected-tombstone-deletes",),
     )
     TOPIC_OUTSIDE_TAILS = Terms(
-        "A restore lacks a tail's records in a topic that the schedule deletes or whose uploads it pauses, unless"
-        " the last tail or point covers that topic.",
+        "A restore lacks a tail's records that no manifest lists, if a later point was taken while their topic "
+        "was deleted or not uploaded, and no point has covered it since. It lacks a topic that was deleted after "
+        "that tail, or whose undelete has not reached the bucket.",
         "topics that [tails leave out](../../docs/design/backup.md#tails)",
         can_hide_loss=True,
+        mutants=("tails-ignored-after-a-pause", "tails-ignored-after-an-undelete"),
     )
     OBSOLETE_TAIL_KEPT = Terms(
         "An obsolete tail stays in the bucket, while a broker defers its deletion after all brokers were down.",
@@ -257,27 +271,32 @@ class Excuse(Enum):
         "flush.",
         "[what is uploaded](../../docs/design/tiering.md#what-is-uploaded)",
         can_hide_loss=True,
+        mutants=("flush-skips-a-resumed-topic",),
     )
     FLUSH_OMITS_DELETED_TOPIC = Terms(
         "A flush omits a partition of a deleted topic that was offline during the flush.",
         "deleted topics, which a flush names but does not wait for",
         can_hide_loss=True,
+        mutants=("flush-skips-a-deleted-topic",),
     )
     FULL_VOLUME_DELETES_COPY = Terms(
         "A full volume deletes its copy of a damaged object, unless the range is guarded.",
         "limitation *unchecked objects*",
         can_hide_loss=True,
+        mutants=("full-volume-frees-a-guarded-range",),
     )
     OBJECT_NOT_REPAIRED = Terms(
-        "A recovering leader repairs no object, and the manifest of a log that was compacted is not rebuilt.",
+        "A recovering leader repairs no object, and the manifest of a log that was compacted is not rebuilt. "
+        "Neither is a segment whose records an in-sync replica has lost through another fault or a move.",
         "the [limits of repairs](../../docs/design/tiering.md#damage-and-repair)",
         can_hide_loss=True,
+        mutants=("lost-object-not-repaired",),
     )
     MISSING_TOPIC_MANIFEST = Terms(
-        "A restore to a point stalls for a topic that the point names, but whose first topic manifest was not "
-        "stored yet.",
+        "A restore stalls for a topic, or leaves it out, if the topic's first topic manifest was not stored yet.",
         "[a topic with records and unknown settings](../../docs/guides/restore.md#missing-objects)",
         can_hide_loss=True,
+        mutants=("topic-manifest-overlooked",),
     )
     LEAVING_BROKERS_CHANGE = Terms(
         "The leaving brokers change during a suspension, while the store is being recovered.",
@@ -311,6 +330,7 @@ class Excuse(Enum):
         "replaced or deleted.",
         "[independent compaction](../../docs/design/log.md#compaction-and-replicas)",
         can_hide_loss=True,
+        mutants=("last-value-missing-in-mirror",),
     )
     MIRROR_OPEN_TRANSACTION = Terms(
         "A promotion's status is wrong about an open transaction whose records may have been compacted or "
@@ -332,16 +352,19 @@ class Excuse(Enum):
         "A mirrored group offset decreases after a second copier has run.",
         "two copiers that commit in turn",
         can_hide_loss=True,
+        mutants=("restarted-copier-rewinds",),
     )
     MIRROR_STALLS = Terms(
         "A mirror stalls because its source changed its history, or deleted records or tombstones.",
         "the [reasons of a stall](../../docs/guides/migration.md#reasons)",
         can_hide_loss=True,
+        mutants=("stalls-beside-a-recreated-topic",),
     )
     FORCED_PROMOTION_REPORT = Terms(
         "A promotion that is forced during faults reports `not compared`, or a difference that later disappears.",
         "[differences](../../docs/guides/migration.md#what-is-compared) at the time of the promotion",
         can_hide_loss=True,
+        mutants=("guarded-promotion-not-compared",),
     )
     LATE_SOURCE_CHANGE = Terms(
         "A promotion omits what the source changes around or after its request.",
@@ -353,39 +376,47 @@ class Excuse(Enum):
         "A restored group offset is older, if no flush followed its commit.",
         "[what a restore returns](../../docs/guides/backup.md#what-comes-back)",
         can_hide_loss=True,
+        mutants=("flushed-offsets-not-restored",),
     )
     VANISHED_MANIFEST = Terms(
-        "A replica other than the newest leader lacks records that only a vanished manifest named.",
+        "A replica lacks records that only a vanished manifest named, while the newest leader has them. If that "
+        "leader is not running, the volume of an in-sync replica must have them.",
         "a manifest that the schedule removed after the replica had relied on it",
         can_hide_loss=True,
+        mutants=("vanished-manifest-replaced-by-an-empty-one",),
     )
     CANARY_MISSED_ELECTION = Terms(
-        "A canary fails at an old leader because its last Metadata request failed, and the status names no "
-        "failure.",
+        "For up to 20 s, a canary fails at an old leader because its Metadata requests fail, and the status names"
+        " no failure.",
         "a client that has missed an election",
         can_hide_loss=False,
     )
     NO_RESTORE_POINT = Terms(
-        "A copy of the bucket has no restore point, so it is not restored to one.",
+        "A restore to a point stalls, or returns all uploads with whole transactions, if the cluster had never "
+        "stored a point.",
         "a disaster before the first [restore point](../../docs/design/backup.md)",
         can_hide_loss=True,
+        mutants=("newest-point-collected",),
     )
     LAG_LIMITS_RESTORE = Terms(
         "A restore to a point returns to a cut that is up to a minute older, or stalls, if a lagging partition "
         "may split a transaction.",
         "[lagging partitions](../../docs/design/backup.md#lagging-partitions)",
         can_hide_loss=True,
+        mutants=("whole-cut-stalls", "split-cut-taken-for-whole"),
     )
     UNCOVERED_PARTITION = Terms(
         "A restore to a point splits a transaction in a topic that was deleted or not uploaded during that point "
         "or its tails. Without tails, it may also do so in a partition that its report names.",
         "partitions that a [point does not cover](../../docs/design/backup.md#restore-points)",
         can_hide_loss=True,
+        mutants=("pause-uncovers-another-topic",),
     )
     OFFLINE_TOPIC_LAGS = Terms(
         "A restore loses more than 15 s of a topic whose only replica is stopped.",
         "[lagging partitions](../../docs/design/backup.md#lagging-partitions)",
         can_hide_loss=True,
+        mutants=("offline-topic-stops-tails",),
     )
     STALE_CLASSIC_ASSIGNMENT = Terms(
         "A partition of the deletable topic has no owner while all members use the classic protocol.",

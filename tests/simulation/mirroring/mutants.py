@@ -1,11 +1,13 @@
 """Mutants of the broker and the copier. Each names the rule that must detect it, so every check is shown to fail."""
 
+import asyncio
 import struct
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, NamedTuple
 
 from tests.harness.mutation.patching import Patch
+from tests.simulation.combined.excuse_mutants import remove_last_values
 from tests.simulation.mirroring.clients import GROUP
 from tests.simulation.mirroring.schedule import READER, MirrorSchedule, mirror_schedule
 from tests.simulation.mutant import step
@@ -15,7 +17,7 @@ from strandline_broker.replica import uncoordinated
 from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.promotion import Promotions
 from strandline_protocol.batch import BASE_TIMESTAMP_OFFSET, set_crc
-from strandline_workers.mirror import differences, groups, offsets, progress, rules
+from strandline_workers.mirror import comparison, differences, groups, offsets, progress, rules
 from strandline_workers.mirror.groups import Groups
 from strandline_workers.mirror.status import Problem, Reason
 
@@ -87,6 +89,17 @@ def _stall_at_any_restart(_: Any, name: str, __: Any, evidence: rules.Evidence) 
     return Problem(Reason.SOURCE_TRUNCATED, name) if evidence.position else None
 
 
+def _rewind_after_a_restart(commit: Any, cluster: Any, group: str, offsets: Any) -> Any:
+    if group == GROUP and asyncio.get_running_loop().time() > _RESTART.at:
+        offsets = {key: entry._replace(offset=0) for key, entry in offsets.items()}
+    return commit(cluster, group, offsets)
+
+
+async def _compare_no_settings(attempt: comparison._Comparison) -> None:
+    attempt._fail(attempt._topics, "settings", Problem(Reason.GROUPS_NOT_COPIED, "a request has failed"))
+
+
+_RESTART = step(6, "kill-copier", down=0.5)
 _QUIET = mirror_schedule(0)
 _FORCED = mirror_schedule(0, step(5, "lose-source"), step(6, "promote", force=True))
 _LONG_STOP = step(3, "kill-copier", down=20)
@@ -169,5 +182,22 @@ MIRROR_MUTANTS = {
         "difference not named",
         _returns(differences, "of_acls", ()),
         replace(mirror_schedule(0, step(7, "change-last", principal=READER, permission=None)), acls=True),
+    ),
+    # These cause an excused outcome just outside the limits of its excuse.
+    "last-value-missing-in-mirror": MirrorMutant("record missing", remove_last_values, _QUIET),
+    "stalls-beside-a-recreated-topic": MirrorMutant(
+        "false stall",
+        _wrap(rules, "check_history", _stall_at_any_restart),
+        mirror_schedule(0, step(3, "recreate-topic"), _RESTART),
+    ),
+    "restarted-copier-rewinds": MirrorMutant(
+        "group rewound",
+        _wrap(groups, "commit_offsets", _rewind_after_a_restart),
+        mirror_schedule(0, _RESTART),
+    ),
+    "guarded-promotion-not-compared": MirrorMutant(
+        "not compared",
+        lambda: [(comparison._Comparison, "_compare_settings", _compare_no_settings)],
+        mirror_schedule(0, step(4, "promote", force=False)),
     ),
 }
