@@ -17,7 +17,8 @@ acknowledged, so recovery keeps it and all later batches, and lists it in `Segme
 
 Data that is accepted above the recovery point is rewritten before it is synced. If only the process restarted, the data may
 have come from the page cache, and a failed sync of the previous process leaves pages there that no later sync writes
-(Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
+(Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020). The size of the last segment is
+rewritten for the same reason.
 
 Unlike in Kafka, an offset gap between two segments above the recovery point also ends the log. It means that the tail of
 the older segment was lost at a batch boundary. Kafka's compaction leaves such gaps, but here a cleaned segment keeps its
@@ -41,6 +42,7 @@ Source: Kafka `LogLoader` (`load`, `removeTempFilesAndCollectSwapFiles`), `LogSe
 
 import logging
 from bisect import bisect_right
+from contextlib import closing
 from dataclasses import dataclass, replace
 from heapq import merge
 from itertools import groupby, pairwise
@@ -749,9 +751,10 @@ class _Loader:
         report = self.report
         # The next recovery trusts the indexes of the sealed segments, unless one of them ends at the recovery point.
         needs_indexes = self.unsynced_indexes and self.segments[-1].base_offset < report.recovery_point
-        if self.dirty and (
-            needs_indexes or report.truncated_bytes or report.end_offset > report.recovery_point
-        ):
+        has_failed = self.evidence.last_run.in_memory is not None
+        has_changes = report.truncated_bytes or report.end_offset > report.recovery_point
+        if self.dirty and (needs_indexes or has_failed or has_changes):
+            _rewrite_size(self.disk, self.segments[-1].path)
             for path, start, end in self.unproven:
                 _rewrite_range(self.disk, path, start, end)
             for file in self.dirty:
@@ -800,6 +803,18 @@ def _rewrite_range(disk: Disk, path: str, start: int, end: int) -> None:
         file.datasync()
     finally:
         file.close()
+
+
+def _rewrite_size(disk: Disk, path: str) -> None:
+    """Make the next sync of a file store its size, in case the sync of an earlier truncation failed.
+
+    Otherwise a crash could bring back the truncated batches after the ones that replace them. The file grows first,
+    because a file system may ignore a truncation to the current size.
+    """
+    with closing(disk.open(path)) as file:
+        size = file.size()
+        file.truncate(size + 1)
+        file.truncate(size)
 
 
 def complete_swaps(files: FileCache, directory: str) -> bool:

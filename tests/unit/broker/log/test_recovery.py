@@ -468,3 +468,28 @@ def test_a_missing_first_segment_of_a_log_that_starts_at_zero(clean, is_tiered):
     damage = [(damaged.first_offset, damaged.end_offset) for _, damaged in log.damage]
     assert (log.start_offset, damage) == (0, [(0, second)])
     assert log.end_offset == 20
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_truncated_batches_stay_removed_although_the_sync_of_the_truncation_failed(is_restarted):
+    disk = SimDisk()
+    log = Log.open(disk, "topic-0", LogConfig(), now_ms=NOW_MS, clean=False)
+    for _ in range(4):
+        append(log, make_batch(1, size=90))
+    log.sync()
+    disk.fail_next("datasync", errno.EIO, path_part=".log", times=9)
+    with pytest.raises(KafkaError):
+        log.truncate_to(1)
+    disk.clear_faults()
+    if is_restarted:
+        disk = disk.kill()
+        log = Log.open(disk, "topic-0", LogConfig(), now_ms=NOW_MS, clean=False)
+    else:
+        log.reopen(NOW_MS)
+    # The new batch has the size of the old one, so the other old batches would follow it as valid ones.
+    append(log, make_batch(1, size=90))
+    log.sync()
+
+    disk = disk.crash(random.Random(0))
+    found = Log.open(disk, "topic-0", LogConfig(), now_ms=NOW_MS, clean=False, recovery_point=2)
+    assert offsets(found) == [(0, 0), (1, 1)]
