@@ -88,6 +88,8 @@ def meanings(catalogue: type[StrEnum]) -> dict[str, str]:
             case ast.Assign(targets=[ast.Name(id=name)]), ast.Expr(value=ast.Constant(value=str(text))):
                 # Source files cite pages by their path in the repository.
                 docstrings[name] = inspect.cleandoc(text).replace("](docs/", "](../")
+            case _:
+                pass
     if missing := [member.name for member in catalogue if not docstrings.get(member.name)]:
         raise ValueError(f"add a docstring with the meaning below {catalogue.__name__}.{', '.join(missing)}")
     return {member.value: docstrings[member.name] for member in catalogue}

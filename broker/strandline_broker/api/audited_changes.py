@@ -106,7 +106,8 @@ def is_audited(request: Request) -> bool:
         case ApiKey.WRITE_TXN_MARKERS:
             # Coordinators write markers through the inter-broker listener. Any other sender ends a transaction by hand.
             return not request.connection.listener.internal
-    return not getattr(body, "validate_only", False)
+        case _:
+            return not getattr(body, "validate_only", False)
 
 
 def _is_removed_by_admin(member: Any) -> bool:

@@ -487,4 +487,5 @@ def to_json(value: Any) -> Any:
             return Number(format(value, "f"))
         case date() | time():
             return value.isoformat().replace("+00:00", "Z")
-    return value
+        case _:
+            return value

@@ -321,6 +321,8 @@ def _explain(keyword: str, expected: Any, value: Any, path: str, schema: Schema)
             return Problem(f"is too short; at least {expected} needed", path)
         case "maxLength" | "maxItems" | "maxProperties":
             return Problem(f"is too long ({len(value)}); at most {expected} allowed", path)
+        case _:
+            pass
     raise AssertionError(f"the translation never emits the keyword {keyword}")
 
 

@@ -408,6 +408,8 @@ class _Declarations:
         match part:
             case {"minimum": int() | float() as minimum, "maximum": int(maximum)}:
                 position.is_unsigned |= minimum >= 0 and maximum == (1 << 64) - 1
+            case _:
+                pass
         if self._reads_conditional:
             for branch in _conditional_parts(part):
                 self._declare(position, branch, scope)
