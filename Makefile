@@ -65,7 +65,7 @@ endef
 # Compiling every module would take most of the time, and few of them are ever imported.
 define install
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14) and "Strandline needs Python 3.14; install it, or set PYTHON=...")'
-	@$(PYTHON) -c 'import sys; sys.version_info < (3, 15) or print("Some dependencies have no wheels for this Python and need Rust; if pip fails, install Python 3.14")'
+	@$(PYTHON) -c 'import sys; sys.version_info < (3, 15) or print("orjson, pyiceberg and ptars have no builds for this Python; if pip fails, install Python 3.14")'
 	@echo 'creating $(VENV) with Strandline and its dependencies; this takes about a minute'
 	@$(if $(VENV_PYTHON),,$(PYTHON) -m venv $(VENV))
 	@$(if $(filter 1,$(PRELOAD)),$(call preload,$(1)))

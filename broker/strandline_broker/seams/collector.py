@@ -7,6 +7,7 @@ from contextlib import contextmanager
 # With the default of 700, the collector repeatedly scans thousands of partitions while they are opened or elected.
 _OBJECTS_PER_COLLECTION = 10_000
 # The middle generation is collected after about 7,500 new objects instead of 120,000. Full collections stay as rare.
+# The incremental collector of Python 3.14.0 to 3.14.4 takes the 1 as its fastest scan, and ignores the last value.
 _THRESHOLDS_WHILE_SERVING = (2_500, 1, 175)
 
 

@@ -5,11 +5,12 @@ import signal
 import socket
 import threading
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from strandline_broker.seams import system
-from strandline_broker.seams.event_loop import BrokerLoop
+from strandline_broker.seams.event_loop import _FIRST_UNTESTED_PYTHON, BrokerLoop, new_event_loop
 from strandline_broker.seams.local_network import LocalStream
 from strandline_broker.seams.loop_time import TimedSelector
 
@@ -31,6 +32,13 @@ def pair():
         left.settimeout(0)
         right.settimeout(0)
         yield left, right
+
+
+def test_brokers_use_their_own_loop_on_the_version_of_the_image():
+    version = (Path(__file__).parents[4] / ".python-version").read_text()
+    assert tuple(map(int, version.split("."))) < _FIRST_UNTESTED_PYTHON
+    with closing(new_event_loop(TimedSelector())) as loop:
+        assert isinstance(loop, BrokerLoop)
 
 
 def run_one_pass(loop):
