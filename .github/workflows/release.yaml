@@ -50,7 +50,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - run: pipx run 'cibuildwheel~=3.0' --output-dir dist
+      - run: pipx run 'cibuildwheel~=4.4' --output-dir dist
       - uses: actions/upload-artifact@v6
         with:
           name: wheels-${{ matrix.runner }}
@@ -94,7 +94,7 @@ jobs:
           pattern: wheels-*
           merge-multiple: true
           path: dist
-      - uses: azure/setup-helm@v4
+      - uses: azure/setup-helm@v5
       - name: Package the chart and the plain manifests
         # A fork's chart must name the fork's image.
         run: |

@@ -16,9 +16,9 @@ from e2e.kind.ports import KAFKA_NODE_PORT, LOOPBACK, S3_NODE_PORT, HostPorts
 from e2e.kind.programs import ROOT, SetupError, announce, run, succeeds
 
 QUICKSTART = "strandline"
-# The version of Kubernetes on which the end-to-end tests have run. kind's own default changes with each release.
-# The digest is from the history of pkg/apis/config/defaults/image.go in kind v0.31.0 (commit 36ee7a61).
-NODE_IMAGE = "kindest/node:v1.34.3@sha256:08497ee19eace7b4b5348db5c6a1591d7752b164530a36f855cb0f2bdcbadd48"
+# The image is pinned, because kind's own default changes with each release.
+# The digest is from pkg/apis/config/defaults/image.go in kind v0.32.0.
+NODE_IMAGE = "kindest/node:v1.36.1@sha256:3489c7674813ba5d8b1a9977baea8a6e553784dab7b84759d1014dbd78f7ebd5"
 _INSTALL_HINTS = {
     "docker": "https://docs.docker.com/get-started/get-docker/",
     "kind": "brew install kind, or https://kind.sigs.k8s.io/docs/user/quick-start/#installation",

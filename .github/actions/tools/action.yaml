@@ -26,7 +26,7 @@ runs:
     - uses: actions/setup-node@v6
       with:
         node-version: "26"
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
     - shell: bash
       run: |
         dirname "$MAMBA_EXE" >> "$GITHUB_PATH"

@@ -110,7 +110,7 @@ def test_deleting_does_not_use_the_kubeconfig_of_the_user(tools):
     assert (tools / "calls").read_text() == f"delete cluster --name strandline KUBECONFIG={own} context=\n"
 
 
-def test_every_node_has_a_pinned_image_of_a_tested_version(monkeypatch):
+def test_every_node_has_a_pinned_image_of_the_documented_version(monkeypatch):
     monkeypatch.delenv("NODE_IMAGE", raising=False)
     (image,) = {node["image"] for node in kind_config(HostPorts(9092, 5), workers=2)["nodes"]}
     version, minor = re.fullmatch(r"kindest/node:v((1\.\d+)\.\d+)@sha256:[0-9a-f]{64}", image).groups()
