@@ -1,5 +1,6 @@
 """The real operator of 0.7.0 sets up open Clusters, and this version's operator then changes none of their objects.
 
+In one case, the operator of 0.8.0 runs in between and holds their images.
 The API server has no nodes, so the test creates the brokers' pods and Leases. It needs the repository's history.
 """
 
@@ -34,7 +35,8 @@ from strandline_operator.kubernetes.client import KubernetesClient
 pytestmark = pytest.mark.kubernetes
 
 TIMES = dict.fromkeys(("acquire_time", "renew_time"), "2026-01-01T00:00:00.000000Z")
-COMMIT = "12eae4a2"
+COMMIT, HOLDING_COMMIT = "12eae4a2", "5e1f9ebd"
+HELD_IMAGE = "example.org/strandline:0.8.0"
 OLD_IMAGE, NEW_IMAGE = "example.org/strandline:0.7.0", "example.org/strandline:2.0.0"
 KINDS = (
     *("ConfigMap", "NetworkPolicy", "Service", "StatefulSet", "Pod", "Secret", "Deployment"),
@@ -116,25 +118,36 @@ class Site:
             await self.store.create(USER, new_object(USER, name, spec))
         await self.until("Secret", "alice")
 
+    async def hold_images(self):
+        for name in CLUSTERS:
+            await self.client.merge(CLUSTER, self.namespace, name, {"spec": {"image": HELD_IMAGE}})
+            await self.until(CLUSTER, name, lambda cluster: is_stalled(cluster, "ImageHeld"))
 
-def is_stalled_by_access(obj):
+
+def is_stalled(obj, reason="AccessNotStated"):
     conditions = obj.get("status", {}).get("conditions", ())
     stalled = {
         entry["reason"] for entry in conditions if (entry["type"], entry["status"]) == ("Stalled", "True")
     }
-    return "AccessNotStated" in stalled
+    return reason in stalled
 
 
 def has_new_image(obj):
     return obj["spec"]["template"]["spec"]["containers"][0]["image"].startswith(NEW_IMAGE)
 
 
+@pytest.mark.parametrize("is_held", [False, True], ids=["from 0.7.0", "held by 0.8.0"])
 @run_with(asyncio.run)
-async def test_open_clusters_stall_unchanged_until_their_specs_state_the_openings(kubeconfig, namespace):
+async def test_open_clusters_stall_unchanged_until_their_specs_state_the_openings(
+    kubeconfig, namespace, is_held
+):
     site = Site(open_api(kubeconfig), namespace)
     try:
         with checkout(COMMIT) as tree, operator(tree, OLD_IMAGE, kubeconfig, namespace):
             await site.set_up()
+        if is_held:
+            with checkout(HOLDING_COMMIT) as tree, operator(tree, HELD_IMAGE, kubeconfig, namespace):
+                await site.hold_images()
         before = await site.objects()
         assert {kind for kind, _ in before} == set(KINDS)
 
@@ -142,19 +155,19 @@ async def test_open_clusters_stall_unchanged_until_their_specs_state_the_opening
             for name in CLUSTERS:
                 await add(
                     site.store,
-                    await site.until(CLUSTER, name, is_stalled_by_access),
+                    await site.until(CLUSTER, name, is_stalled),
                     "/spec/image",
                     NEW_IMAGE,
                 )
             for kind in WORKERS:
-                await site.until(kind, "move", is_stalled_by_access)
+                await site.until(kind, "move", is_stalled)
             await asyncio.sleep(QUIET_S)
             assert await site.objects() == before
 
             for name, (_, fields) in CLUSTERS.items():
                 await site.client.merge(CLUSTER, namespace, name, {"spec": fields})
                 await site.until("StatefulSet", f"{name}-broker", has_new_image)
-                await site.until(CLUSTER, name, lambda cluster: not is_stalled_by_access(cluster))
+                await site.until(CLUSTER, name, lambda cluster: not is_stalled(cluster))
             for kind in WORKERS:
                 await site.until("Deployment", f"move-{kind.lower()}", has_new_image)
     finally:
