@@ -14,16 +14,15 @@ them were aborted later. `gaps.py` calls `read_object_end`, `lost_markers` and `
 (docs/design/backup.md#restoring-from-the-manifest).
 """
 
-import hashlib
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
 from contextlib import aclosing
 from itertools import pairwise
 from typing import NamedTuple
-from uuid import uuid5
 
 from strandline_backup.restore.plan import FoundPartition
 from strandline_broker.log.producers import CorruptSnapshot, ProducerEntry, decode
 from strandline_broker.log.state.transactions import AbortedTransaction, decode_aborted, encode_aborted
+from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_protocol.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_protocol.batch import (
     BatchHeader,
@@ -37,12 +36,13 @@ from strandline_protocol.batch import (
 from strandline_protocol.errors import DecodeError
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.epochs import epoch_at
-from strandline_tiered.formats.keys import SegmentName
+from strandline_tiered.formats.keys import PartitionKeys
 from strandline_tiered.formats.manifest import Entry, Manifest
 from strandline_tiered.formats.point_objects import derive
-from strandline_tiered.formats.segment_object import Companions, SegmentInfo, build, parse_trailer
+from strandline_tiered.formats.segment_object import parse_trailer
 from strandline_tiered.reading.segment_check import READ_BYTES
-from strandline_tiered.stores.object_store import ObjectStore, PartsSource, pieces
+from strandline_tiered.segment_builder import SegmentContent, build_segment
+from strandline_tiered.stores.object_store import ObjectStore
 
 _MAX_BATCH_OFFSETS = 1 << 30
 """A batch stores its last offset as a 32-bit delta, so a longer gap needs several empty batches."""
@@ -214,21 +214,15 @@ async def _markers_in(
 
 
 def build_filler(
-    manifest: Manifest, gap: range, markers: Mapping[int, Marker], before: ObjectEnd
+    keys: PartitionKeys, manifest: Manifest, gap: range, markers: Mapping[int, Marker], before: ObjectEnd
 ) -> tuple[Entry, bytes]:
-    """Return the manifest entry and the bytes of a filler for `gap`.
+    """Return the manifest entry and the bytes of a filler for `gap`. Raises FormatError.
 
-    `markers` is the result of `lost_markers`, and `before` has the transactions at the start of the gap. The object's
-    name is derived from its content, so that two attempts never write different bytes under one key (invariant 4).
+    `markers` is the result of `lost_markers`, and `before` has the transactions at the start of the gap.
     """
     # The filler expires when the missing records would have.
     lost = [part for part in manifest.parts if part.start_offset < gap.stop and part.end_offset > gap.start]
     timestamp = max(0, *(part.max_timestamp for part in lost)) or manifest.written_at_ms
-    log = b"".join(_filler_batches(manifest, gap, markers, timestamp))
-    epoch = manifest.name.leader_epoch
-    info = SegmentInfo(
-        manifest.topic_id, manifest.partition, epoch, gap.start, gap.stop, timestamp, timestamp
-    )
     epochs = tuple(start for start in manifest.epochs if start.start_offset < gap.stop)
     # The filler may become the partition's last object. A new leader commits every open transaction that the last object
     # does not list as aborted, so the filler must list the aborts that come after the gap.
@@ -236,11 +230,18 @@ def build_filler(
         (entry for entry in before.aborted if entry.last_offset >= gap.stop),
         key=lambda entry: entry.last_offset,
     )
-    companions = Companions(aborted_transactions=encode_aborted(aborted), epochs=epochs)
-    content = b"".join(pieces(build(info, PartsSource([log]), companions)))
-    name = SegmentName(gap.start, epoch, uuid5(manifest.topic_id, hashlib.sha256(content).hexdigest()))
-    entry = Entry(gap.start, gap.stop, name, len(content), len(log), 0, timestamp, timestamp, bool(aborted))
-    return entry, content
+    content = SegmentContent(
+        log=b"".join(_filler_batches(manifest, gap, markers, timestamp)),
+        offsets=gap,
+        # A manifest that tails have extended can have records of a higher epoch than its name has.
+        leader_epoch=max(manifest.name.leader_epoch, epoch_at(manifest.epochs, gap.stop - 1)),
+        aborted_transactions=encode_aborted(aborted),
+        epochs=epochs,
+    )
+    entry, trailer = build_segment(
+        keys, content, iter_batches(content.log), BatchCheck, index_interval_bytes=None
+    )
+    return entry, content.log + trailer
 
 
 def _filler_batches(

@@ -279,7 +279,7 @@ class _UsableObjectSearch:
                 end_offset = gap.start
                 continue
             markers = await lost_markers(store, partition, gap, transactions, run_after)
-            filler, content = build_filler(manifest, gap, markers, transactions)
+            filler, content = build_filler(self._keys, manifest, gap, markers, transactions)
             entries.append(filler)
             fillers[filler.name] = content
         parts = self._with_intact_pages(entries)

@@ -19,6 +19,7 @@ from strandline_tiered.formats.keys import PartitionKeys, parse_partition_prefix
 from strandline_tiered.formats.manifest import Entry
 from strandline_tiered.formats.segment_object import (
     FOOTER_BYTES,
+    Buffer,
     Footer,
     Trailer,
     parse_footer,
@@ -133,10 +134,16 @@ async def check_deeply(
 
 def check_content(keys: PartitionKeys, entry: Entry, content: bytes) -> Trailer:
     """Verify an object in memory against its entry and its checksums, and return its trailer. Raises FormatError."""
-    _expect_size(entry, len(content))
-    trailer = parse_trailer(content, entry.object_bytes)
+    view = memoryview(content)
+    return check_parts(keys, entry, view[: entry.log_bytes], view[entry.log_bytes :])
+
+
+def check_parts(keys: PartitionKeys, entry: Entry, log: Buffer, trailer_bytes: Buffer) -> Trailer:
+    """Like `check_content`, for an object whose log and trailer are in separate buffers."""
+    _expect_size(entry, len(log) + len(trailer_bytes))
+    trailer = parse_trailer(trailer_bytes, entry.object_bytes)
     _expect_footer(entry, keys, trailer.footer)
-    trailer.check(0, memoryview(content)[: entry.log_bytes])
+    trailer.check(0, log)
     return trailer
 
 

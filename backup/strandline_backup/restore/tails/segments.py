@@ -2,17 +2,15 @@
 
 Each object must list every aborted transaction that overlaps it, even if the marker is in a later object. The first
 pass therefore walks over all batches, divides them into segments, and follows the transactions. The second pass builds
-one object at a time. The batches stay where they are in the `PieceStore`, and only the indexes and the footer are added.
+one object at a time. The batches stay where they are in the `PieceStore`, and only the trailer is added.
 
 An object's name is a hash of its content, so two attempts never write different bytes under one key (invariant 4).
 """
 
 import asyncio
-import hashlib
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
-from uuid import uuid5
 
 from crc32c import crc32c
 
@@ -20,15 +18,15 @@ from strandline_backup.restore.tails.download import ScratchPiece, is_commit_mar
 from strandline_backup.restore.tails.piece_store import PieceStore
 from strandline_backup.restore.tails.scratch import Extent
 from strandline_broker.log.state.transactions import AbortedTransaction, Transactions, encode_aborted
-from strandline_broker.tiering.merging.joining import index_entries
-from strandline_protocol.batch import NO_TIMESTAMP, BatchHeader, build_batch, iter_batches, read_header
+from strandline_broker.seams.threads import sharing_gil
+from strandline_broker.tiering.batch_check import BatchCheck
+from strandline_protocol.batch import NO_TIMESTAMP, BatchHeader, build_batch, iter_batches
 from strandline_tiered.formats.epochs import NO_EPOCH, EpochStart, History
-from strandline_tiered.formats.keys import PartitionKeys, SegmentName
+from strandline_tiered.formats.keys import PartitionKeys
 from strandline_tiered.formats.manifest import Entry
 from strandline_tiered.formats.point_cut import Cut, OpenTransaction
 from strandline_tiered.formats.point_objects import aborted_index, producer_snapshot
-from strandline_tiered.formats.segment_object import Companions, SegmentInfo, build, encode_indexes
-from strandline_tiered.stores.object_store import PartsSource
+from strandline_tiered.segment_builder import SegmentContent, build_segment
 from strandline_tiered.tails.joining import Continuation
 
 SEGMENT_BYTES = 64 << 20
@@ -38,7 +36,7 @@ _SEGMENT_OFFSETS: Final = 1 << 30
 _INDEX_INTERVAL_BYTES: Final = 4096
 
 
-class BuiltSegment(NamedTuple):
+class ScratchSegment(NamedTuple):
     """A segment object whose content is the concatenation of `extents`."""
 
     entry: Entry
@@ -53,6 +51,7 @@ class _Draft:
     end_offset: int
     extents: list[Extent] = field(default_factory=list)
     log_bytes: int = 0
+    max_timestamp: int = NO_TIMESTAMP
     epochs: History = ()
     open_transactions: tuple[OpenTransaction, ...] = ()
 
@@ -141,7 +140,7 @@ class SegmentBuilder:
 
     async def build(
         self, to_abort: tuple[OpenTransaction, ...], to_commit: tuple[OpenTransaction, ...]
-    ) -> AsyncIterator[BuiltSegment]:
+    ) -> AsyncIterator[ScratchSegment]:
         """Yield the objects. The new leader will end the open transactions as the two arguments say."""
         last = self._drafts[-1]
         # The leader writes the markers in the order of the snapshot, and `aborted_index` expects the aborts first.
@@ -201,33 +200,25 @@ class SegmentBuilder:
         for position, header in iter_batches(data):
             self._walk.add(header, data[position : position + header.size], draft.end_offset)
             draft.end_offset = header.next_offset
+            draft.max_timestamp = max(draft.max_timestamp, header.max_timestamp)
         draft.extents.append(extent)
         draft.log_bytes += extent.size
         draft.epochs = self._walk.epochs
 
-    def _build(self, draft: _Draft, log: bytes, aborted: bytes) -> BuiltSegment:
-        first_header = read_header(log)
-        base_offset, epoch = min(draft.start_offset, first_header.base_offset), draft.epochs[-1].epoch
-        offset_entries, time_entries = index_entries(log, _INDEX_INTERVAL_BYTES)
-        max_timestamp = time_entries[-1][0] if time_entries else NO_TIMESTAMP
-        timestamps = first_header.max_timestamp, max_timestamp
-        companions = Companions(
-            *encode_indexes(base_offset, offset_entries, time_entries),
-            aborted,
-            draft.epochs,
-            producer_snapshot(draft.open_transactions, max_timestamp),
+    def _build(self, draft: _Draft, log: bytes, aborted: bytes) -> ScratchSegment:
+        content = SegmentContent(
+            log=log,
+            offsets=range(draft.start_offset, draft.end_offset),
+            leader_epoch=draft.epochs[-1].epoch,
+            aborted_transactions=aborted,
+            epochs=draft.epochs,
+            producers=producer_snapshot(draft.open_transactions, draft.max_timestamp),
         )
-        topic_id = self._keys.topic_id
-        info = SegmentInfo(topic_id, self._keys.partition, epoch, base_offset, draft.end_offset, *timestamps)
-        built = build(info, PartsSource([log]), companions)
-        after_log = built.read(len(log), built.size - len(log))
-        digest = hashlib.sha256(log)
-        digest.update(after_log)
-        name = SegmentName(base_offset, epoch, uuid5(topic_id, digest.hexdigest()))
-        entry = Entry(
-            draft.start_offset, draft.end_offset, name, built.size, len(log), 0, *timestamps, bool(aborted)
+        headers = sharing_gil(iter_batches(log))
+        entry, trailer = build_segment(
+            self._keys, content, headers, BatchCheck, index_interval_bytes=_INDEX_INTERVAL_BYTES
         )
-        return BuiltSegment(entry, [*draft.extents, self._scratch.append(after_log)])
+        return ScratchSegment(entry, [*draft.extents, self._scratch.append(trailer)])
 
 
 def _in_portions(pieces: Sequence[ScratchPiece]) -> Iterator[list[ScratchPiece]]:

@@ -21,16 +21,14 @@ from strandline_broker.log.segments.record_times import newest_record_ms
 from strandline_broker.log.state.transactions import decode_aborted, encode_aborted
 from strandline_broker.seams.threads import sharing_gil
 from strandline_broker.tiering.batch_check import BatchCheck
-from strandline_protocol.batch import NO_TIMESTAMP, iter_batches
+from strandline_protocol.batch import iter_batches
 from strandline_protocol.errors import DecodeError
 from strandline_tiered.formats.envelope import FormatError
-from strandline_tiered.formats.keys import SegmentName
 from strandline_tiered.formats.manifest import Entry
 from strandline_tiered.formats.point_cut import OpenTransaction
 from strandline_tiered.formats.point_objects import producer_snapshot
-from strandline_tiered.formats.segment_object import SegmentInfo, build, encode_indexes
 from strandline_tiered.reading.segment_check import check_content
-from strandline_tiered.stores.object_store import PartsSource, pieces
+from strandline_tiered.segment_builder import ChosenName, SegmentContent, build_segment
 
 if TYPE_CHECKING:
     from uuid import UUID
@@ -82,7 +80,9 @@ def parse_input(
     if is_cut and not may_cut:
         return None
     log = memoryview(content)[: entry.log_bytes]
-    _check_batches(BatchCheck(replace(entry, end_offset=object_end)), log)
+    check = _SharingBatchCheck(replace(entry, end_offset=object_end))
+    check.feed(log)
+    check.end()
     try:
         aborted = tuple(decode_aborted(trailer.aborted_transactions))
     except DecodeError as error:
@@ -131,10 +131,12 @@ def _without_later_state(cut: MergeInput) -> MergeInput:
     return replace(cut, aborted=aborted, companions=companions)
 
 
-def _check_batches(check: BatchCheck, log: memoryview) -> None:
-    for start in sharing_gil(range(0, len(log), _CHECKED_BYTES)):
-        check.feed(log[start : start + _CHECKED_BYTES])
-    check.end()
+class _SharingBatchCheck(BatchCheck):
+    """A check that releases the GIL after every few batches."""
+
+    def feed(self, data: memoryview) -> None:
+        for start in sharing_gil(range(0, len(data), _CHECKED_BYTES)):
+            super().feed(data[start : start + _CHECKED_BYTES])
 
 
 def _hidden_times_ms(batches: bytes) -> list[int]:
@@ -189,48 +191,21 @@ class MergedObject:
         self, keys: PartitionKeys, leader_epoch: int, object_id: UUID, index_interval_bytes: int
     ) -> tuple[Entry, bytes]:
         """Return the object's entry and content, after verifying them as a reader would. Raises FormatError."""
-        log = b"".join(self._batches)
-        start, end = self.entries[0].start_offset, self.entries[-1].end_offset
-        # DeleteRecords can make an entry start within a batch.
-        base = min(start, self._first.first_header.base_offset)
-        offset_entries, time_entries = index_entries(log, index_interval_bytes)
-        offset_index, time_index = encode_indexes(base, offset_entries, time_entries)
-        companions = self._last.companions._replace(
-            offset_index=offset_index,
-            time_index=time_index,
+        last = self._last.companions
+        content = SegmentContent(
+            log=b"".join(self._batches),
+            offsets=range(self.entries[0].start_offset, self.entries[-1].end_offset),
+            leader_epoch=leader_epoch,
             aborted_transactions=encode_aborted(self._aborted),
+            epochs=last.epochs,
+            producers=last.producers,
         )
-        max_timestamp = max((timestamp for timestamp, _ in time_entries), default=NO_TIMESTAMP)
-        timestamps = self._first.first_header.max_timestamp, max_timestamp
-        info = SegmentInfo(keys.topic_id, keys.partition, leader_epoch, base, end, *timestamps)
-        content = b"".join(pieces(build(info, PartsSource([log]), companions)))
-        name = SegmentName(base, leader_epoch, object_id).with_newest_ms(self._newest_ms)
-        entry = Entry(start, end, name, len(content), len(log), 0, *timestamps, bool(self._aborted))
-        check = BatchCheck(entry)
-        check.expect_indexes(check_content(keys, entry, content))
-        _check_batches(check, memoryview(content)[: len(log)])
-        return entry, content
-
-
-def index_entries(log: bytes, interval_bytes: int) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
-    """Return the entries of a log's offset index and time index, in the forms of `Trailer.index_entries`.
-
-    As in a sealed segment, the time index has the largest timestamp up to each indexed batch, and up to the log's end.
-    """
-    offset_entries: list[tuple[int, int]] = []
-    time_entries: list[tuple[int, int]] = []
-    indexed_position = 0
-    indexed_timestamp = max_timestamp = NO_TIMESTAMP
-    offset_of_max = 0
-    for position, header in sharing_gil(iter_batches(log)):
-        if header.max_timestamp > max_timestamp:
-            max_timestamp, offset_of_max = header.max_timestamp, header.last_offset
-        is_indexed = position - indexed_position > interval_bytes
-        if is_indexed:
-            offset_entries.append((header.last_offset, position))
-            indexed_position = position
-        is_last = position + header.size == len(log)
-        if (is_indexed or is_last) and max_timestamp > indexed_timestamp:
-            time_entries.append((max_timestamp, offset_of_max))
-            indexed_timestamp = max_timestamp
-    return offset_entries, time_entries
+        entry, trailer = build_segment(
+            keys,
+            content,
+            sharing_gil(iter_batches(content.log)),
+            _SharingBatchCheck,
+            index_interval_bytes=index_interval_bytes,
+            name=ChosenName(object_id, self._newest_ms),
+        )
+        return entry, content.log + trailer
