@@ -21,8 +21,8 @@ If the cluster had written a contest, a manifest of the other cluster that omits
 
 import asyncio
 import logging
-import math
 import zlib
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from strandline_broker.replica.remote import RemoteCorrupt
@@ -55,6 +55,23 @@ _IDLE_AFTER_COMPARISON_S = 60.0
 """How long a leader waits for a record, which shows the same without a new epoch."""
 _RELOAD_DELAY_S = 5.0
 """Limits how often failed reads make a leader without a manifest search for its offloaded records."""
+
+
+@dataclass(frozen=True, slots=True)
+class _NotStarted:
+    """The search for the offloaded records starts as soon as the protocol is blocked."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Started:
+    """The search is running or has finished. It is repeated only if a read finds that an object is missing."""
+
+
+@dataclass(frozen=True, slots=True)
+class _RetryAt:
+    """An object is missing, so the search starts again from this monotonic time on."""
+
+    time: float
 
 
 class ForeignManifests:
@@ -91,8 +108,7 @@ class ForeignManifests:
         self._has_compared = asyncio.Event()
         # The offset below which an administrator has given up the records while the protocol was stuck.
         self._abandoned_below = 0
-        # The earliest time at which `_serve_offloaded` starts. It is infinite after a start, until an object is missing.
-        self._serve_offloaded_at = -math.inf
+        self._search: _NotStarted | _Started | _RetryAt = _NotStarted()
         # The protocol's `abandoned_below` at the last attempt to replace a diverging manifest. Another attempt is made
         # only when that offset changes, which means that an administrator has deleted records.
         self._replaced_below: int | None = None
@@ -240,9 +256,14 @@ class ForeignManifests:
     def serve_offloaded_if_blocked(self, state: ArchiverState) -> None:
         """Start a search for the offloaded records if the protocol may remain without a manifest for a long time."""
         is_blocked = state.mismatch is not None or self._ownership.is_shut
-        if is_blocked and self._clock.monotonic() >= self._serve_offloaded_at:
-            self._serve_offloaded_at = math.inf
+        if is_blocked and self._is_search_due():
+            self._search = _Started()
             self._tasks.spawn(self._serve_offloaded())
+
+    def _is_search_due(self) -> bool:
+        if isinstance(self._search, _RetryAt):
+            return self._clock.monotonic() >= self._search.time
+        return isinstance(self._search, _NotStarted)
 
     async def _serve_offloaded(self) -> None:
         """Let consumers read the offloaded records although the protocol has adopted no manifest."""
@@ -253,7 +274,8 @@ class ForeignManifests:
 
     def _reload_offloaded_soon(self) -> None:
         """Search for the offloaded records again, because the bucket's owner may have merged their objects."""
-        self._serve_offloaded_at = min(self._serve_offloaded_at, self._clock.monotonic() + _RELOAD_DELAY_S)
+        if isinstance(self._search, _Started):
+            self._search = _RetryAt(self._clock.monotonic() + _RELOAD_DELAY_S)
 
     async def find_offloaded(self) -> Manifest | None:
         """Return a manifest of only the offloaded records, if they can be found. Retries until the bucket responds."""
