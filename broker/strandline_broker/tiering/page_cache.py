@@ -45,13 +45,11 @@ class BucketCache[V]:
             loading = self._loading.get(key)
             if loading is None:
                 return await self._load(key, load)
-            try:
-                # Without the shield, cancelling this caller would cancel the future that the other callers share.
-                return await asyncio.shield(loading)
-            except asyncio.CancelledError:
-                if not loading.cancelled():
-                    raise
-                # The loading task was cancelled but this one was not, so retry the load here.
+            # Awaiting the future itself would let a cancellation of this caller cancel it for the other callers too.
+            await asyncio.wait([loading])
+            if not loading.cancelled():
+                return loading.result()
+            # The loading task was cancelled but this one was not, so retry the load here.
 
     async def _load(self, key: str, load: Callable[[], Awaitable[tuple[V, int]]]) -> V:
         future: asyncio.Future[V] = asyncio.get_running_loop().create_future()

@@ -424,6 +424,19 @@ def test_fast_readers_do_not_write_to_the_disk_cache(tmp_path: Path, readers: in
     virtually(scenario)
 
 
+def test_a_fetch_that_fails_after_its_reader_has_left_is_no_unhandled_exception() -> None:
+    async def scenario() -> None:
+        bucket = Bucket(MIB, delay_s=10)
+        reader = bucket.reader()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(reader.read(bucket.segments[0]._replace(key="missing"), 0, 10), 1)
+        await asyncio.sleep(100)
+        assert reader.counters.failures
+        await reader.close()
+
+    virtually(scenario)
+
+
 def test_closing_cancels_reads_in_flight() -> None:
     async def scenario() -> None:
         bucket = Bucket(8 * MIB, delay_s=100)

@@ -254,7 +254,7 @@ class RemoteReader:
         parts = []
         for source, wanted in sources:
             # Other readers may share the task, so a cancelled caller must not cancel it.
-            data = source if isinstance(source, bytes) else await asyncio.shield(source)
+            data = source if isinstance(source, bytes) else await _wait_for_fetch(source)
             parts.append(memoryview(data)[wanted])
         self.counters.bytes_read += end - position
         return parts
@@ -308,7 +308,7 @@ class RemoteReader:
         return (
             trailer_or_fetch
             if isinstance(trailer_or_fetch, Trailer)
-            else await asyncio.shield(trailer_or_fetch)
+            else await _wait_for_fetch(trailer_or_fetch)
         )
 
     async def locate(self, segment: SegmentRef, offset: int) -> int:
@@ -549,7 +549,7 @@ class RemoteReader:
         trailer = (
             trailer_or_fetch
             if isinstance(trailer_or_fetch, Trailer)
-            else await asyncio.shield(trailer_or_fetch)
+            else await _wait_for_fetch(trailer_or_fetch)
         )
 
         def checked(data: bytes) -> bytes:
@@ -583,3 +583,13 @@ class RemoteReader:
 
 def _round_down(value: int, unit: int) -> int:
     return value - value % unit
+
+
+async def _wait_for_fetch[T](fetch: asyncio.Task[T]) -> T:
+    """Return the result of a fetch that other readers may share. The fetch continues if the caller is cancelled.
+
+    `asyncio.shield` would report a later failure of the fetch as an unhandled exception, but `_on_fetch_done` handles it.
+    """
+    if not fetch.done():
+        await asyncio.wait([fetch])
+    return fetch.result()

@@ -499,20 +499,17 @@ async def abort_upload(client: S3Client, key: str, params: dict[str, Any]) -> No
     """Abort a multipart upload, even if the caller is cancelled. A failure is only logged."""
 
     async def abort() -> None:
-        with foreign_errors("abort the upload of", key):
-            async with asyncio.timeout(ABORT_TIMEOUT_S):
-                await client.abort_multipart_upload(**params)
+        try:
+            with foreign_errors("abort the upload of", key):
+                async with asyncio.timeout(ABORT_TIMEOUT_S):
+                    await client.abort_multipart_upload(**params)
+        except ObjectStoreError as error:
+            logger.warning(
+                "parts of an unfinished upload stay in the bucket until a lifecycle rule deletes them: %s",
+                error,
+            )
 
-    aborting = asyncio.ensure_future(abort())
-    try:
-        await asyncio.shield(aborting)
-    except ObjectStoreError as error:
-        logger.warning(
-            "parts of an unfinished upload stay in the bucket until a lifecycle rule deletes them: %s", error
-        )
-    except asyncio.CancelledError:
-        await asyncio.wait([aborting])
-        raise
+    await asyncio.shield(abort())
 
 
 async def copy_object(
