@@ -171,7 +171,8 @@ def verify(
     Every partition manifest, page, topic manifest, snapshot of group offsets and restore point is read. Unless you
     pass --deep, only the size and footer of segments are checked, and only the sizes of the objects of tails.
     Unreferenced objects are listed but are not damage, because leaders upload segments before publishing them.
-    It is safe to run this while brokers are running.
+    It is safe to run this while brokers are running. If they replace the restore point or the tails during every
+    attempt to check them, the command reports them as UNCONFIRMED, and also exits with 1.
 
     An object that a broker's inventory names must exist, and a running cluster's restore point must not be overdue.
     With --as-of, each cluster must also have a restore point and a cluster record of that time.
@@ -183,7 +184,7 @@ def verify(
         if as_json:
             _print_json_line(finding._asdict())
         else:
-            click.echo(f"{'DAMAGE' if finding.is_damage else 'note'} {finding.key}: {finding.meaning}")
+            click.echo(f"{_label_of(finding)} {finding.key}: {finding.meaning}")
 
     async def run() -> Totals:
         async with opened_as_of(choice, as_of_ms, cluster_id) as view:
@@ -210,8 +211,15 @@ def verify(
             f"{plural(totals.segments, 'segment')}, {plural(totals.offsets, 'snapshot')} of group offsets; "
             f"{plural(totals.unreferenced, 'object')} that "
             f"no partition manifest names; {totals.damaged} damaged"
+            + (f", {totals.unconfirmed} unconfirmed" if totals.unconfirmed else "")
         )
-    sys.exit(1 if totals.damaged else 0)
+    sys.exit(1 if totals.damaged or totals.unconfirmed else 0)
+
+
+def _label_of(finding: Finding) -> str:
+    if not finding.is_confirmed:
+        return "UNCONFIRMED"
+    return "DAMAGE" if finding.is_damage else "note"
 
 
 @tier.command()
@@ -383,6 +391,8 @@ def _chain_lines(chain: ChainOverview) -> Iterator[str]:
     yield describe_chain(chain)
     if chain.problem:
         yield f"later tails cannot be used: {chain.problem}"
+    if not chain.is_confirmed:
+        yield "later tails could not be checked, because the cluster kept changing them"
 
 
 def _topic_state(topic: TopicOverview) -> str:
@@ -451,6 +461,7 @@ def _chain_object(chain: ChainOverview | None) -> dict[str, Any] | None:
         "count": chain.tails,
         "bytes": chain.size,
         "problem": chain.problem,
+        "confirmed": chain.is_confirmed,
     }
 
 

@@ -7,7 +7,7 @@ from tests.virtual.memory_store import MemoryStore
 
 from strandline_tiered.formats import restore_point
 from strandline_tiered.formats.offsets_snapshot import decode_offsets, encode_offsets
-from strandline_tiered.reading.verify import Finding, Verifier
+from strandline_tiered.reading.verify import Finding, PointCheck, Verifier
 
 
 async def source_with_groups() -> BuiltSource:
@@ -30,7 +30,7 @@ async def test_a_broker_checks_its_point_without_decoding_the_offsets(
         restore_point, "decode_offsets", lambda data: decoded.append(data) or decode_offsets(data)
     )
     findings: list[Finding] = []
-    assert await Verifier(source.store, findings.append).check_point(OLD) == point.name
+    assert await Verifier(source.store, findings.append).check_point(OLD) == PointCheck(point.name)
     assert (findings, decoded) == ([], [])
     await Verifier(source.store, findings.append).run()
     assert len(decoded) == 1, "`tier verify` does decode them"

@@ -11,7 +11,7 @@ from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_tiered.formats.keys import tails_prefix
 from strandline_tiered.formats.log_ends import LogEnd
 from strandline_tiered.reading.tail_check import check_tails
-from strandline_tiered.reading.verify import Verifier
+from strandline_tiered.reading.verify import PointCheck, Verifier
 from strandline_tiered.tails.chain import delete_tails_below, list_tails
 
 pytestmark = run_with(run_with_virtual_threads)
@@ -69,7 +69,7 @@ async def test_damaged_tails_are_no_finding_about_the_point():
     store = await filled()
     del store.objects[name_of(8).tail_key(OLD)]
     findings = []
-    assert await Verifier(store, findings.append).check_point(OLD) == name_of(7)
+    assert await Verifier(store, findings.append).check_point(OLD) == PointCheck(name_of(7))
     assert findings == [], "a broker would retract the point"
 
 

@@ -29,7 +29,7 @@ from strandline_tiered.tails.joining import CheckedPiece, Continuation, check_or
 from strandline_tiered.tails.tail import BatchesRef, StoredTail, on_point
 
 _ATTEMPTS = 5
-"""The number of checks that a running cluster may overtake before the result is given without a problem."""
+"""The number of checks that a running cluster may overtake before the result is given as unconfirmed."""
 _OBJECTS_AT_ONCE = 4
 _MAX_EPOCH = (1 << 31) - 1
 
@@ -47,6 +47,8 @@ class ChainOverview:
     """The bytes of the tails' `.batches` objects."""
     problem: str = ""
     """Why a later tail cannot be used, as a clause that begins with a key."""
+    is_confirmed: bool = True
+    """False if later tails seemed unusable in every check, but the running cluster's changes may explain that."""
 
 
 async def check_tails(
@@ -70,7 +72,7 @@ async def check_tails(
             chain = await _intact_part(store, cluster_id, point, chain, log_check)
         if not chain.problem or (is_settled and await _load_base(store, cluster_id) == point):
             return _overview_of(cluster_id, point, chain)
-        overview = _overview_of(cluster_id, point, Chain(chain.heads))
+        overview = replace(_overview_of(cluster_id, point, Chain(chain.heads)), is_confirmed=False)
     return overview
 
 

@@ -55,16 +55,27 @@ from strandline_tiered.tails.chain import load_pieces
 
 LARGE_READS_AT_ONCE = 16
 _ATTEMPTS = 5
-"""Number of manifests tried per partition before findings are reported even though newer manifests keep appearing."""
+"""The number of manifests of a partition, or of restore points, that are checked while newer ones keep appearing."""
 
 
 class Finding(NamedTuple):
-    """A finding about one object: either damage or a note. `meaning` is shown to the user."""
+    """A finding about one object: damage, a note, or a check without a result. `meaning` is shown to the user."""
 
     key: str
     meaning: str
     is_damage: bool = True
     """False for a note about a harmless condition, such as an object that waits for deletion."""
+    is_confirmed: bool = True
+    """False if a running cluster kept replacing the objects. They are then known to be neither damaged nor intact."""
+
+
+class PointCheck(NamedTuple):
+    """The result of checking a cluster's highest restore point. Damage is reported as findings."""
+
+    name: PointName | None
+    """The last point that was checked, or None if there is no readable point."""
+    is_confirmed: bool = True
+    """False if each checked point seemed damaged, but was replaced during its check, which may explain the damage."""
 
 
 @dataclass(slots=True)
@@ -82,6 +93,8 @@ class Totals:
     unreferenced: int = 0
     """The number of segments and pages that their partition's newest manifest does not list. They are not damage."""
     damaged: int = 0
+    unconfirmed: int = 0
+    """The number of checks without a result. The bucket is known to be intact only if this and `damaged` are 0."""
     chains: list[ChainOverview] = field(default_factory=list)
     """The usable tails of each cluster that takes tails."""
 
@@ -137,7 +150,9 @@ class Verifier:
             await for_each(listings, self._check, at_once=self._at_once)
         if topic is None:
             for listed_cluster_id in sorted(self._cluster_ids):
-                await self.check_point(listed_cluster_id, decodes_offsets=True)
+                point = await self.check_point(listed_cluster_id, decodes_offsets=True)
+                if not point.is_confirmed:
+                    self._record_unconfirmed(points_prefix(listed_cluster_id), "the restore point")
                 await self._check_tails(listed_cluster_id)
                 await self._note_replaced_records(listed_cluster_id)
         return self.totals
@@ -152,11 +167,19 @@ class Verifier:
     def record(self, finding: Finding) -> None:
         """Count and report a finding."""
         self.totals.damaged += finding.is_damage
+        self.totals.unconfirmed += not finding.is_confirmed
         self._report(finding)
+
+    def _record_unconfirmed(self, key: str, subject: str) -> None:
+        meaning = (
+            f"{subject} could not be verified, because the cluster has replaced objects during every attempt; "
+            "try again, or raise tiering_restore_point_interval_ms"
+        )
+        self.record(Finding(key, meaning, is_damage=False, is_confirmed=False))
 
     # -- restore points ------------------------------------------------------------------------------------------------
 
-    async def check_point(self, cluster_id: UUID, *, decodes_offsets: bool = False) -> PointName | None:
+    async def check_point(self, cluster_id: UUID, *, decodes_offsets: bool = False) -> PointCheck:
         """Check a cluster's highest point, its parts, and the objects that no newer manifest references.
 
         A running cluster deletes the objects of a point once it has stored a higher point. Findings are therefore
@@ -164,26 +187,27 @@ class Verifier:
 
         A checksum covers the group offsets. `decodes_offsets` also decodes them, which would stall a broker's event loop.
 
-        Returns the name of the last point checked, or None if there is no readable point. Raises Rejected, Unavailable.
+        Raises Rejected, Unavailable.
         """
         checked_name: PointName | None = None
         unconfirmed_findings: list[Finding] = []
-        for _ in range(_ATTEMPTS):
+        for checked_points in range(_ATTEMPTS + 1):
             try:
                 point = await load_newest_point(self._store, cluster_id)
             except FormatError as error:
                 self.record(Finding(points_prefix(cluster_id), f"damaged restore point: {error}"))
-                return None
+                return PointCheck(None)
             if point is None or point.name == checked_name:
                 # No higher point explains the findings of the previous attempt.
                 self._record_unusable_point(unconfirmed_findings)
-                return checked_name
+                return PointCheck(checked_name)
+            if checked_points == _ATTEMPTS:
+                break
             checked_name = point.name
             unconfirmed_findings = await self._findings_of_point(cluster_id, point, decodes_offsets)
             if not unconfirmed_findings:
-                return checked_name
-        # Every attempt saw a new point, so no finding was confirmed.
-        return checked_name
+                return PointCheck(checked_name)
+        return PointCheck(checked_name, is_confirmed=False)
 
     def _record_unusable_point(self, findings: list[Finding]) -> None:
         for finding in sorted(findings):
@@ -295,6 +319,8 @@ class Verifier:
         if chain.problem:
             meaning = f"a restore cannot use the newest tails until the next restore point: {chain.problem}"
             self.record(Finding(tails_prefix(cluster_id), meaning))
+        if not chain.is_confirmed:
+            self._record_unconfirmed(tails_prefix(cluster_id), "the newest tails")
 
     async def _note_replaced_records(self, cluster_id: UUID) -> None:
         """Name the objects with records that an unclean election has replaced, because they may be the only copy."""

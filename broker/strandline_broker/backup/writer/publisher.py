@@ -190,13 +190,19 @@ class PointPublisher:
     # -- damage --
 
     async def find_damage(self, announced: tuple[int, ...]) -> str:
-        """Return why a restore could not use the announced point, or an empty string if it could."""
+        """Return why a restore could not use the announced point, or an empty string if no damage is confirmed."""
         findings: list[Finding] = []
-        highest = await Verifier(self._tiering.store, findings.append).check_point(self._tiering.cluster_id)
+        check = await Verifier(self._tiering.store, findings.append).check_point(self._tiering.cluster_id)
         if findings:
             first = findings[0]
             return f"{first.key}: {first.meaning}"
-        return self._describe_loss(announced, highest)
+        if not check.is_confirmed:
+            # The checked points are all replaced, so retracting the announced one would repair nothing.
+            logger.warning(
+                "the scrub could not verify the restore point, because a new one was stored during every attempt; "
+                "the next scrub retries"
+            )
+        return self._describe_loss(announced, check.name)
 
     def _describe_loss(self, announced: tuple[int, ...], highest: PointName | None) -> str:
         """Return a clause if the highest point in the bucket is below the announced one, or an empty string."""

@@ -168,7 +168,7 @@ def test_ls_and_verify_show_the_time_of_the_last_tail(bucket_with_tails: Path) -
     assert tier("ls", *where).output.splitlines()[:2] == [f"cluster {OLD}", chain]
     (cluster,) = json.loads(tier("ls", *where, "--json").output)["clusters"]
     times = {"pointAtMs": time_of(7), "restorableAtMs": time_of(9)}
-    assert cluster["tails"] == {**times, "count": 2, "bytes": size, "problem": ""}
+    assert cluster["tails"] == {**times, "count": 2, "bytes": size, "problem": "", "confirmed": True}
     result = tier("verify", *where, "--deep")
     assert result.exit_code == 0, result.output
     assert result.output.splitlines()[-2] == f"cluster {OLD} has {chain}"
