@@ -235,7 +235,7 @@ class PointSchedule:
         return max(facts.point_interval_ms, self._settings.span_ms)
 
     def interval_to_announce_ms(self, step: TakePoint, facts: Facts) -> int:
-        """Return the interval of a point at which tails can start."""
+        """Return the interval of a new point, which is longer while tails flow."""
         return self._long_interval_ms(facts) if self._tails.is_flowing(facts) else step.interval_ms
 
     # -- requests --

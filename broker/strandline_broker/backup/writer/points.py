@@ -195,9 +195,7 @@ class PointWriter:
                 await attempt.cut()
             await attempt.collect()
         point, has_copied_chain = await self._assemble(term, attempt, taken_at_ms, basis)
-        interval_ms = step.interval_ms
-        if point.ends is not None:
-            interval_ms = term.points.interval_to_announce_ms(step, self._terms.facts())
+        interval_ms = term.points.interval_to_announce_ms(step, self._terms.facts())
         point = replace(point, expires_at_ms=taken_at_ms + lifetime_ms(interval_ms))
         await self._publisher.store(point)
         term.tails.note_point(point, self._terms.facts())

@@ -12,9 +12,9 @@
 Tails continue the newest point, so a retraction or a withdrawal ends their chain.
 See docs/design/backup.md#restore-points.
 
-If the bucket denies the withdrawn point after a change of the setting or a return to an earlier version, the writer
-deletes all points instead. The model checker does not cover this exception. A point that a deposed writer stores later is
-still consistent, and a restore stalls if its objects are gone.
+If the bucket denies the withdrawn point after points were turned off, the writer deletes all points instead. The model
+checker does not cover this exception. A point that a deposed writer stores later is still consistent, and a restore stalls
+if its objects are gone.
 """
 
 import logging

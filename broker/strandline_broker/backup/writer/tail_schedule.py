@@ -217,13 +217,11 @@ class TailSchedule:
         self._wait = max(usual, throttled)
 
     def note_point(self, point: Point, facts: Facts) -> None:
-        """Continue on a point that was just stored, or end the chain if the point has no ends."""
+        """Continue on a point that was just stored. While tails are on, every new point has ends."""
         if not self.interval_ms:
             return
         chain = self.chain
-        if point.ends is None:
-            self.end_chain(Ended(NO_USABLE_POINT, has_lost_point=True))
-        elif chain is not None and not self.is_stale(chain, facts):
+        if chain is not None and not self.is_stale(chain, facts):
             chain.move_to(point)
         else:
             self._begin_chain(LiveChain(point, (), None, facts.now))
