@@ -222,7 +222,7 @@ def build_filler(
     """
     # The filler expires when the missing records would have.
     lost = [part for part in manifest.parts if part.start_offset < gap.stop and part.end_offset > gap.start]
-    timestamp = max(0, *(part.max_timestamp for part in lost)) or manifest.written_at_ms
+    timestamp = max([0, *(part.max_timestamp for part in lost)]) or manifest.written_at_ms
     epochs = tuple(start for start in manifest.epochs if start.start_offset < gap.stop)
     # The filler may become the partition's last object. A new leader commits every open transaction that the last object
     # does not list as aborted, so the filler must list the aborts that come after the gap.
