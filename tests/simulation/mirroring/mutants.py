@@ -102,6 +102,7 @@ async def _compare_no_settings(attempt: comparison._Comparison) -> None:
 _RESTART = step(6, "kill-copier", down=0.5)
 _QUIET = mirror_schedule(0)
 _FORCED = mirror_schedule(0, step(5, "lose-source"), step(6, "promote", force=True))
+_REPEATED_STOPS = tuple(step(3.7 + 7.5 * number, "kill-copier", down=6) for number in range(4))
 _LONG_STOP = step(3, "kill-copier", down=20)
 
 MIRROR_MUTANTS = {
@@ -144,7 +145,8 @@ MIRROR_MUTANTS = {
     "tombstones-missed": MirrorMutant(
         "wrong value",
         _returns(rules, "check_tombstones", None),
-        replace(mirror_schedule(0, _LONG_STOP, tombstones_ms=1), duration_s=12),
+        # Only a key that is in use when the copier stops can show the fault, so the copier stops several times.
+        replace(mirror_schedule(0, *_REPEATED_STOPS, tombstones_ms=1), duration_s=32),
     ),
     "stalls-without-cause": MirrorMutant(
         "false stall",
