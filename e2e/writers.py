@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
-from tests.real.kafka.kafka_jars import CLIENTS_VERSION, TOOLS, compile_program, java_command
+from tests.real.kafka.kafka_jars import TOOLS, compile_program, java_command
 from tests.real.kafka.kafka_tools import JVM_OPTIONS
 
 from e2e.environment import ROOT
@@ -89,10 +89,10 @@ def writing(
 ) -> Iterator[Writers]:
     """Write during the block. Afterwards, check that no write has failed and that no acknowledged record is lost."""
     arguments = [topic, ",".join(map(str, partitions)), f"bootstrap.servers={bootstrap}"]
-    compile_program(_PROGRAMS / "SteadyWriter.java", TOOLS, CLIENTS_VERSION)
+    compile_program(_PROGRAMS / "SteadyWriter.java", TOOLS)
     commands = {
         "librdkafka": [sys.executable, str(_PROGRAMS / "steady_writer.py"), *arguments, "log_level=2"],
-        "Java": java_command("SteadyWriter", arguments, jvm=JVM_OPTIONS, version=CLIENTS_VERSION),
+        "Java": java_command("SteadyWriter", arguments, jvm=JVM_OPTIONS),
     }
     if request_timeout_ms is not None:
         commands["librdkafka"].append(f"socket.timeout.ms={request_timeout_ms}")

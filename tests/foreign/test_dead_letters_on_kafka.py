@@ -10,13 +10,8 @@ from tests.foreign.cluster import run, show
 from tests.foreign.secured_kafka import SmallKafka
 from tests.real.dev_cluster import DevCluster
 from tests.real.kafka.java_programs import program_command
-from tests.real.kafka.kafka_jars import CLIENTS_VERSION
 
 pytestmark = pytest.mark.foreign
-
-
-class KafkaWithDeadLetters(SmallKafka):
-    version = CLIENTS_VERSION
 
 
 def results(command, server):
@@ -28,7 +23,7 @@ def results(command, server):
 def test_the_letters_are_those_of_kafka(tmp_path_factory):
     command = program_command("DeadLetters")
     config = {"offsets.topic.num.partitions": "1", "share.coordinator.state.topic.num.partitions": "1"}
-    kafka = KafkaWithDeadLetters(tmp_path_factory.mktemp("kafka"), config=config)
+    kafka = SmallKafka(tmp_path_factory.mktemp("kafka"), config=config)
     try:
         kafka.prepare()
         kafka.start()

@@ -21,7 +21,6 @@ from tests.foreign.differential.batches import DAY_MS, all_batches
 from tests.foreign.differential.permitted import PERMITTED, Difference
 from tests.harness.brokers.raw_client import FETCH_V, PRODUCE_V, Client, fetch, produce, row
 from tests.real.kafka.java_programs import program_command
-from tests.real.kafka.kafka_jars import KAFKA_VERSION
 from tests.real.systems import HOST, Kafka, Strandline
 
 from strandline_protocol.apis import ApiKey
@@ -253,7 +252,7 @@ def findings(differences: dict[str, list[Difference]]) -> Iterator[str]:
 
 
 def test_responses_and_records_are_those_of_kafka(tmp_path: Path) -> None:
-    java_consumer = program_command("PrintRecords", version=KAFKA_VERSION)
+    java_consumer = program_command("PrintRecords")
     config = {"offsets.topic.num.partitions": "1"}
     for name in ("kafka", "ours"):
         (tmp_path / name).mkdir()

@@ -18,7 +18,7 @@ import pytest
 from tests.foreign.coordinator_oracle import ComparedCoordinator, KnownDifferenceError
 from tests.harness.group.consumers import GROUP, RandomClients
 from tests.real.kafka.java_programs import program_command
-from tests.real.kafka.kafka_jars import KAFKA_VERSION
+from tests.real.kafka.kafka_jars import PROTOCOL_VERSION
 
 from strandline_broker.group.config import GroupConfig
 
@@ -67,7 +67,7 @@ def run_sequence(oracle, seed, counts):
 def test_the_shard_and_kafkas_coordinator_agree():
     seeds = range(*map(int, os.environ.get("GROUP_SEEDS", "0:50").split(":")))
     counts = Counter()
-    command = program_command("CoordinatorOracle", version=KAFKA_VERSION)
+    command = program_command("CoordinatorOracle", version=PROTOCOL_VERSION)
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as oracle:
         failures = [failure for seed in seeds if (failure := run_sequence(oracle, seed, counts))]
     sys.stdout.writelines((f"{count:8} {name}\n" for name, count in sorted(counts.items())))

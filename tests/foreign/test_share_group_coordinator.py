@@ -15,7 +15,7 @@ from tests.foreign.coordinator_oracle import ComparedCoordinator
 from tests.harness.group import share
 from tests.harness.group.consumers import GROUP, Coordinator
 from tests.real.kafka.java_programs import program_command
-from tests.real.kafka.kafka_jars import KAFKA_VERSION
+from tests.real.kafka.kafka_jars import PROTOCOL_VERSION
 
 from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.share import lifecycle
@@ -152,7 +152,7 @@ def test_the_shard_and_kafkas_coordinator_agree_on_share_groups(monkeypatch):
     monkeypatch.setattr(lifecycle, "pending_initializations", subscribed_partitions)
     first_seed = int(os.environ.get("GROUP_SEEDS", "0").partition(":")[0])
     seeds = range(first_seed, first_seed + 30)
-    counts, command = Counter(), program_command("CoordinatorOracle", version=KAFKA_VERSION)
+    counts, command = Counter(), program_command("CoordinatorOracle", version=PROTOCOL_VERSION)
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as oracle:
         failures = [failure for seed in seeds if (failure := run_sequence(oracle, seed, counts))]
     sys.stdout.writelines(f"{count:8} {name}\n" for name, count in sorted(counts.items()))

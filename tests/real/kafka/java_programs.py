@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from tests.real.kafka.kafka_jars import (
-    CLIENTS_VERSION,
+    KAFKA_VERSION,
     TOOLS,
     KafkaUnavailableError,
     compile_program,
@@ -19,7 +19,7 @@ LIBRARIES = Path(__file__).parent / "programs" / "pom.xml"
 """Kafka Streams and Kafka Connect: 110 MB. Clients need less: `tests.real.kafka.kafka_jars.TOOLS`."""
 
 
-def program_command(main_class: str, *arguments: str, version: str = CLIENTS_VERSION) -> list[str]:
+def program_command(main_class: str, *arguments: str, version: str = KAFKA_VERSION) -> list[str]:
     """Return the command line of a program in `programs/` that needs only Kafka's broker and tool jars."""
     try:
         compile_program(LIBRARIES.with_name(f"{main_class}.java"), TOOLS, version)
@@ -38,7 +38,7 @@ class JavaProgram:
         settings: Mapping[str, str],
         *arguments: str,
         pom: Path = LIBRARIES,
-        version: str = CLIENTS_VERSION,
+        version: str = KAFKA_VERSION,
     ) -> None:
         self._output = folder / "output.txt"
         file = folder / "program.properties"

@@ -11,10 +11,10 @@ from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
 
-KAFKA_VERSION = "4.2.2"
-"""The broker that benchmarks and differential tests compare with."""
-CLIENTS_VERSION = "4.4.0"
-"""The Java clients and tools that tests run against Strandline."""
+KAFKA_VERSION = "4.4.0"
+"""The broker that benchmarks and tests compare with, and the Java clients and tools that tests run against Strandline."""
+PROTOCOL_VERSION = "4.2.2"
+"""The release whose protocol Strandline implements, for the tests that depend on Kafka's internals."""
 REPOSITORY = Path(__file__).resolve().parents[3]
 TOOLS = Path(__file__).resolve().with_name("pom.xml")
 _LOG4J = TOOLS.with_name("log4j2.properties")

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 import pytest
-from tests.real.kafka.kafka_jars import CLIENTS_VERSION, KafkaUnavailableError, ensure_jars, java_command
+from tests.real.kafka.kafka_jars import KafkaUnavailableError, ensure_jars, java_command
 
 TOOLS = "org.apache.kafka.tools"
 ACLS = f"{TOOLS}.AclCommand"
@@ -44,7 +44,7 @@ JVM_OPTIONS = (
 def tool_command(main_class: str, arguments: Sequence[str]) -> Iterator[list[str]]:
     """Yield the command line of a tool, which the caller runs inside the block. Skip the test without Java or Maven."""
     try:
-        archive = ensure_jars(version=CLIENTS_VERSION) / f"{main_class}.jsa"
+        archive = ensure_jars() / f"{main_class}.jsa"
     except KafkaUnavailableError as missing:
         pytest.skip(str(missing))
     if archive.exists():
@@ -52,7 +52,6 @@ def tool_command(main_class: str, arguments: Sequence[str]) -> Iterator[list[str
             main_class,
             arguments,
             jvm=(*JVM_OPTIONS, f"-XX:SharedArchiveFile={archive}"),
-            version=CLIENTS_VERSION,
         )
         return
     # Other test processes must not map an incomplete archive.
@@ -62,7 +61,6 @@ def tool_command(main_class: str, arguments: Sequence[str]) -> Iterator[list[str
             main_class,
             arguments,
             jvm=(*JVM_OPTIONS, f"-XX:ArchiveClassesAtExit={partial}"),
-            version=CLIENTS_VERSION,
         )
         if partial.exists():
             partial.replace(archive)

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.real.kafka.java_programs import JavaProgram
-from tests.real.kafka.kafka_jars import KAFKA_VERSION
+from tests.real.kafka.kafka_jars import PROTOCOL_VERSION
 from tests.real.old_cluster import workload
 
 
@@ -40,7 +40,7 @@ def java_program(
     folder.mkdir(parents=True, exist_ok=True)
     texts = {name: str(value) for name, value in settings.items()}
     # The builder of old clusters calculates what the clients of this version write.
-    return JavaProgram(folder, "EverydayApplications", texts, *applications, version=KAFKA_VERSION)
+    return JavaProgram(folder, "EverydayApplications", texts, *applications, version=PROTOCOL_VERSION)
 
 
 def read_report(folder: Path) -> Report:

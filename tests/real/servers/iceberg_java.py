@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.real.kafka.kafka_jars import CLIENTS_VERSION, compile_program, java_command
+from tests.real.kafka.kafka_jars import compile_program, java_command
 
 ICEBERG_NEWEST = Path(__file__).with_name("iceberg") / "pom.xml"
 ICEBERG_1_9 = ICEBERG_NEWEST.parent / "iceberg-1.9" / "pom.xml"
@@ -55,8 +55,8 @@ class S3Settings(NamedTuple):
 
 @contextlib.contextmanager
 def _java(main_class: str, *arguments: str, pom: Path = ICEBERG_NEWEST) -> Iterator[subprocess.Popen[str]]:
-    compile_program(ICEBERG_NEWEST.with_name(f"{main_class}.java"), pom, CLIENTS_VERSION)
-    command = java_command(main_class, arguments, jvm=_JVM_OPTIONS, pom=pom, version=CLIENTS_VERSION)
+    compile_program(ICEBERG_NEWEST.with_name(f"{main_class}.java"), pom)
+    command = java_command(main_class, arguments, jvm=_JVM_OPTIONS, pom=pom)
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         try:
             yield process
