@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from docs.generators.markdown import page, table
 
-from strandline_broker.api import answer_rows, changes, dispatch, fetch_sessions
+from strandline_broker.api import answer_rows, changes, dispatch, fetch_sessions, first_batches
 from strandline_broker.api.handlers import describe_configs, produce
 from strandline_broker.api.sasl import SaslSettings
 from strandline_broker.api.share_delivery import operation, sessions
@@ -146,6 +146,11 @@ _PRODUCERS: Final = (
         "pending transaction verifications per partition",
         _count(producers.MAX_VERIFICATIONS),
         "NOT_ENOUGH_REPLICAS for the oldest",
+    ),
+    Limit(
+        "new producers whose first batch was rejected, per broker",
+        _count(first_batches.MAX_PRODUCERS),
+        "the longest idle one is forgotten, so its retry may get OUT_OF_ORDER_SEQUENCE_NUMBER",
     ),
     Limit(
         "idempotent producers per partition",

@@ -8,7 +8,7 @@ The log keeps each producer's epoch and last five batches. A leader validates cl
 
 | known producer | batch | outcome |
 |----------------|-------|---------|
-| no | any | accepted with any sequence, because the producer may have expired |
+| no | any | accepted with any sequence, because the producer may have expired (see `api.first_batches`) |
 | yes, same epoch | repeats one of the last five batches | duplicate; the response has the original offsets |
 | yes, same epoch | continues the last sequence (2**31-1 is followed by 0) | accepted |
 | yes, same epoch | anything else | OUT_OF_ORDER_SEQUENCE_NUMBER |
@@ -104,7 +104,7 @@ MAX_VERIFICATIONS: Final = 10_000
 """Limit on a log's pending verifications. Beyond it, the oldest is dropped and its batch is rejected."""
 _VERIFICATION_IDLE_MS: Final = 60_000
 """A verification expires after this time without a batch, which is far longer than a client waits before a retry."""
-_SKIP_AFTER_MS: Final = 5_000
+SKIP_AFTER_MS: Final = 5_000
 """How long a producer must repeat a batch without an earlier one, before the earlier one counts as a late duplicate."""
 NO_OFFSET: Final = -1
 _MARKER_LENGTH: Final = 66
@@ -264,7 +264,7 @@ class Verification:
         """
         if self.held_sequence == NO_SEQUENCE:
             self.held_sequence, self.held_since_ms = sequence, now_ms
-        return sequence != self.held_sequence or now_ms - self.held_since_ms < _SKIP_AFTER_MS
+        return sequence != self.held_sequence or now_ms - self.held_since_ms < SKIP_AFTER_MS
 
 
 IS_OPEN: Final = Verification(NO_PRODUCER_EPOCH, NO_SEQUENCE, bumps_epoch=False)

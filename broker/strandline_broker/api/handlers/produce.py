@@ -6,6 +6,8 @@ A request for a partition that this broker is about to lead waits until it does.
 is rejected with POLICY_VIOLATION, and a producer id of 2^62 or more, which only mirrors use, with INVALID_RECORD.
 `max.decompressed.message.bytes` applies only here, so lowering it cannot stop compaction or lookups. If a producer sets
 the LogAppendTime flag, the largest timestamp still comes from the records; Kafka keeps the one in the header.
+- If a new producer's first batch is rejected, its later batches get NOT_LEADER_OR_FOLLOWER until that one is stored or the
+  producer has not retried it for 5 s, because its retries would otherwise fail permanently.
 - An unreadable batch gets INVALID_RECORD or UNSUPPORTED_COMPRESSION_TYPE where Kafka fails with UNKNOWN_SERVER_ERROR,
   because the fault is the producer's.
 - Wrong offset deltas are rejected in every codec, because consumers would skip or repeat records.
@@ -61,6 +63,7 @@ from uuid import UUID
 from strandline_broker.api.authorization import WRITE_TOPIC, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.brokers import leader_endpoints
 from strandline_broker.api.error_causes import ErrorCounts
+from strandline_broker.api.first_batches import EarlierBatchPendingError, FirstBatches, PartitionProducer
 from strandline_broker.api.outcomes import Failures
 from strandline_broker.api.transactions import retry_while_concurrent
 from strandline_broker.limits import RateLimitedLog, note_reached
@@ -311,6 +314,9 @@ class ProduceHandler:
         self._transactional_bytes = 0
         # The connections whose next request waits for `_deferred_bytes` to drop, in order of arrival.
         self._held_connections: dict[Connection, None] = {}
+        self._first_batches = FirstBatches()
+        # The unknown producers whose batches the current burst has staged.
+        self._new_producers: list[tuple[Partition, PartitionProducer]] = []
         self._deferred_tasks: set[asyncio.Task[None]] = set()
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> Pending | None:
@@ -362,6 +368,10 @@ class ProduceHandler:
                 try:
                     if topic_error is not None:
                         raise topic_error
+                    new_producer = _unknown_producer(key, index, partition, records)
+                    if new_producer is not None:
+                        assert records is not None, "the producer comes from the records"
+                        self._admit_first_batch(new_producer, partition, records, now)
                     if partition is None or topic is None:
                         raise self._replicas.absence_error(key, index)
                     if topic.internal:
@@ -372,6 +382,8 @@ class ProduceHandler:
                     if pressure.is_rejecting:
                         raise pressure.reject_batch()
                     verification = _verify(partition, records, header.api_version) if transactional else None
+                    if new_producer is not None and verification is not None:
+                        self._first_batches.forget(new_producer)  # the verification keeps the order
                     is_unverified = verification is not None and verification is not IS_OPEN
                     if is_unverified or self._clock.monotonic() > turn_end:
                         self._defer(deferred, partition, key, row, records, None, verification)
@@ -386,9 +398,25 @@ class ProduceHandler:
                     continue
                 operation.unsettled += 1
                 operation.partitions.append(partition)
+                if new_producer is not None:
+                    self._new_producers.append((partition, new_producer))
                 if is_first_staged:  # the partition's first batch of this burst
                     self._dirty.append(partition)
         return self._finish_staging(connection, operation, deferred, request.transactional_id)
+
+    def _admit_first_batch(
+        self, producer: PartitionProducer, partition: Partition | None, records: memoryview, now: float
+    ) -> None:
+        """Record a batch of an unknown producer. Raises EarlierBatchPendingError, but only in the partition's leader."""
+        _, epoch, sequence = _unpack_producer(records, PRODUCER_ID_OFFSET)
+        error = self._first_batches.admit(producer, epoch, sequence, int(now * 1000))
+        if error is not None and partition is not None and partition.is_leader:
+            raise error
+
+    def _forget_if_stored(self, partition: Partition, producer: PartitionProducer) -> None:
+        """End the ordering of a new producer's batches, unless the write of its first batch has failed."""
+        if partition.log.producers.get(producer.producer_id) is not None:
+            self._first_batches.forget(producer)
 
     def _has_memory_to_defer(self, request: ProduceRequest) -> bool:
         """Return whether there is memory to defer a request's batches."""
@@ -665,6 +693,7 @@ class ProduceHandler:
             raise deferred.error
         self._check_deadline(operation)
         partition, batch = deferred.partition, deferred.validated or deferred.batch
+        new_producer = _unknown_producer(deferred.key, deferred.row.index, partition, batch)
         partition.stage(
             operation, deferred.row, batch, self._clock.now_ms(), deferred.config, deferred.verification
         )
@@ -672,6 +701,8 @@ class ProduceHandler:
         needs_sync = partition.write_staged()
         if needs_sync:
             partition.log.sync_soon()
+        if new_producer is not None:
+            self._forget_if_stored(partition, new_producer)
 
     def _reject(
         self,
@@ -682,14 +713,17 @@ class ProduceHandler:
         error: KafkaError,
         partition: Partition | None,
     ) -> None:
-        """Fill in the row of a rejected batch. All rejections pass through here, so the partition sees each of them."""
+        """Fill in the row of a rejected batch. All rejections pass through here."""
         if error.code is ErrorCode.INVALID_TIMESTAMP and self.is_clock_jump_undecided():
             # The producer's time may be right, as after a laptop wakes up, so the error must be retriable.
             error = KafkaError(
                 ErrorCode.REQUEST_TIMED_OUT,
                 "the broker's clock has jumped, and other brokers must confirm it; retry",
             )
-        if partition is not None:
+        is_out_of_turn = isinstance(
+            error, EarlierBatchPendingError
+        )  # neither the partition nor the leader is at fault
+        if partition is not None and not is_out_of_turn:
             if error.code is ErrorCode.NOT_ENOUGH_REPLICAS and not partition.is_leader:
                 # A producer would retry on this broker until its records expire, without refreshing its metadata.
                 error = KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
@@ -697,7 +731,7 @@ class ProduceHandler:
             self.failures.produce_failed(partition, error.code, error.message)
         leader = None
         # franz-go 1.21 follows a hint without any backoff, so a leader that may reject batches for long names no leader.
-        is_waiting_leader = partition is not None and partition.waits_for_bucket
+        is_waiting_leader = is_out_of_turn or (partition is not None and partition.waits_for_bucket)
         if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER and not is_waiting_leader:
             leader = self._hint_at_leader(connection, operation, key, row.index)
         if operation.acks == 0:
@@ -738,6 +772,9 @@ class ProduceHandler:
                 needs_sync = partition.write_staged()
                 if needs_sync:
                     partition.log.sync_soon()
+        while self._new_producers:
+            partition, producer = self._new_producers.pop()
+            self._forget_if_stored(partition, producer)
         throttle_ms = self._throttle() if self._burst_connection is not None else 0
         if self._burst_operations:
             operations = self._burst_operations
@@ -794,6 +831,20 @@ class ProduceHandler:
                         row.fail(ErrorCode.REQUEST_TIMED_OUT)
                         operation.partition_done(row)
                         self.failures.produce_waits(partition)
+
+
+def _unknown_producer(
+    key: str | bytes, index: int, partition: Partition | None, records: memoryview | None
+) -> PartitionProducer | None:
+    """Return a batch's producer if it is idempotent, and if the partition is missing or does not know it."""
+    if records is None or len(records) < HEADER_SIZE:
+        return None
+    producer_id, _, sequence = _unpack_producer(records, PRODUCER_ID_OFFSET)
+    if producer_id < 0 or sequence < 0:
+        return None
+    if partition is not None and partition.log.producers.get(producer_id) is not None:
+        return None
+    return PartitionProducer(hash(key), index, producer_id)
 
 
 def _verify(partition: Partition, records: memoryview, version: int) -> Verification | None:
