@@ -68,6 +68,8 @@ _BURST_S: Final = 0.02
 MIN_FETCH_BYTES: Final = 64 << 10
 _FETCH_DURATION_S: Final = 0.004
 """One fetch carries this many seconds' worth of the rate, but at least `MIN_FETCH_BYTES` bytes."""
+_MAX_FETCH_FACTOR: Final = 4
+"""To reach the floor, a fetch may carry this multiple of `replica.fetch.max.bytes`, which limits the in-sync replicas."""
 _TRACKING_TIMEOUT_S: Final = 5.0
 """A partition that is not requested for this long is no longer tracked. Throttled followers retry every second."""
 
@@ -257,6 +259,37 @@ class _Sample(NamedTuple):
     leader_high_watermark: int
 
 
+class _FetchSize:
+    """The bytes that each fetch of one partition must carry, so that its copy is faster than its producers.
+
+    A round of fetches takes milliseconds on an idle broker, and can take a second on a busy one. A size that follows from
+    the rate alone would then copy less than producers write, whatever the rate is.
+    """
+
+    def __init__(self) -> None:
+        self.min_bytes = 0
+        # The totals since `min_bytes` was last computed.
+        self._produced_bytes = 0
+        self._copied_bytes = 0
+        self._fetch_count = 0
+
+    def count_fetch(self, byte_count: int) -> None:
+        """Count a fetch of an out-of-sync replica."""
+        self._copied_bytes += byte_count
+        self._fetch_count += 1
+
+    def update(self, produced_bytes: int) -> None:
+        """Add the bytes that producers have written, and spread the floor over the fetches of that time."""
+        self._produced_bytes += produced_bytes
+        if not self._fetch_count:
+            return
+        floor_bytes = FLOOR_FACTOR * self._produced_bytes
+        # A fetch has only whole batches, so it can carry as little as half of its size.
+        allowance = 2 if self._copied_bytes < floor_bytes else 1
+        self.min_bytes = int(allowance * floor_bytes / self._fetch_count)
+        self._produced_bytes = self._copied_bytes = self._fetch_count = 0
+
+
 class CopyLimit:
     """Limits the out-of-sync replication traffic of one broker in one direction, as a leader or as a follower.
 
@@ -276,6 +309,7 @@ class CopyLimit:
         # The time of the last request for each partition that is being copied.
         self._requested_at: dict[Partition, float] = {}
         self._samples: dict[Partition, _Sample] = {}
+        self._fetch_sizes: dict[Partition, _FetchSize] = {}
         self.copied_bytes = 0
         """Bytes copied by out-of-sync replicas."""
         self.held_back = 0
@@ -309,20 +343,26 @@ class CopyLimit:
         return wait_s
 
     def max_fetch_bytes(self, partition: Partition, broker_id: int, usual: int) -> int:
-        """Return the maximum bytes of one fetch for a broker's replica. This is `usual` unless the adaptive limit applies.
+        """Return the maximum bytes of one fetch for a broker's replica, which are `usual` for an in-sync replica.
 
         The follower syncs all logs of a response before it fetches again. One large fetch for a lagging replica would
-        therefore delay the in-sync replicas in the same response, and with them their producers.
+        therefore delay the in-sync replicas in the same response, and with them their producers. The fetch is larger
+        only as far as the floor requires, which can be more than `usual`.
         """
+        if partition not in self._requested_at:
+            return usual
+        standing, rate = self._standing_of(partition, broker_id), self._bucket.rate
         if (
-            partition not in self._requested_at
-            or self._standing_of(partition, broker_id) is not Standing.LAGGING
+            standing is Standing.IN_SYNC
+            or rate is None
+            or self._throttle.applies_to(partition.topic, partition.index)
         ):
             return usual
-        rate = self._bucket.rate
-        if rate is None or self._throttle.applies_to(partition.topic, partition.index):
-            return usual
-        return min(usual, max(MIN_FETCH_BYTES, int(_FETCH_DURATION_S * rate)))
+        max_bytes = usual
+        if standing is Standing.LAGGING:
+            max_bytes = min(usual, max(MIN_FETCH_BYTES, int(_FETCH_DURATION_S * rate)))
+        size = self._fetch_sizes.get(partition)
+        return max_bytes if size is None else max(max_bytes, min(size.min_bytes, _MAX_FETCH_FACTOR * usual))
 
     def count_bytes(self, partition: Partition, broker_id: int, byte_count: int, now: float) -> None:
         """Count bytes that a broker copied, whether its replica is in sync or not."""
@@ -335,6 +375,9 @@ class CopyLimit:
             and self._standing_of(partition, broker_id) is not Standing.IN_SYNC
         ):
             self.copied_bytes += byte_count
+            size = self._fetch_sizes.get(partition)
+            if size is not None:
+                size.count_fetch(byte_count)
             if not is_throttled:
                 self._bucket.spend(byte_count, now)
 
@@ -345,6 +388,7 @@ class CopyLimit:
         for partition, requested_at in list(self._requested_at.items()):
             if now - requested_at > _TRACKING_TIMEOUT_S:
                 del self._requested_at[partition]
+                self._fetch_sizes.pop(partition, None)
                 continue
             sample = _Sample(
                 partition.bytes_in,
@@ -354,7 +398,11 @@ class CopyLimit:
             )
             self._samples[partition] = sample
             if partition in before:
-                written += _produced_bytes_to_copy(partition, before[partition], sample)
+                produced_bytes = _produced_bytes_to_copy(partition, before[partition], sample)
+                self._fetch_sizes[partition].update(produced_bytes)
+                written += produced_bytes
+            else:
+                self._fetch_sizes[partition] = _FetchSize()
         return written
 
     def set_rate(self, rate: float, now: float) -> None:

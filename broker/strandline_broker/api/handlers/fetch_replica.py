@@ -595,7 +595,7 @@ class ReplicaFetchHandler:
             return None
         max_bytes = result.remaining_bytes if result.remaining_bytes < target.max_bytes else target.max_bytes
         if limit is not None:
-            max_bytes = limit.max_fetch_bytes(partition, replica_id, max_bytes)
+            max_bytes = min(max_bytes, limit.max_fetch_bytes(partition, replica_id, max_bytes))
         try:
             with partition.log.files.cold_reads:
                 file_range = partition.read_for_follower(

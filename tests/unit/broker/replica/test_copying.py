@@ -249,3 +249,37 @@ def test_the_standing_of_a_replica() -> None:
     assert standing(state, 1, 1) is Standing.IN_SYNC
     assert standing(state, 1, 2) is Standing.LAGGING
     assert standing(state, 2, 2) is Standing.AWAITED
+
+
+def copy_with_slow_rounds(round_s, batch_bytes, batches_per_round):
+    """Return the lag of a follower after each second, and its largest fetch. It starts 20 s behind."""
+    copying, counts = limits()[0], Durations().counts
+    lag = round(20 / round_s) * batches_per_round
+    log = SimpleNamespace(size_bytes=batch_bytes, start_offset=0, end_offset=1)
+    partition = fake_partition(is_leader=False, leader_high_watermark=1 + lag, log=log)
+    lags, largest = [], 0
+    for round_number in range(1, round(90 / round_s)):
+        now = round_number * round_s
+        partition.leader_high_watermark += batches_per_round
+        if copying.follower.wait_s(partition, 1, now) == 0:
+            max_bytes = copying.follower.max_fetch_bytes(partition, 1, MIB)
+            largest = max(largest, max_bytes)
+            count = min(partition.leader_high_watermark - log.end_offset, max(1, max_bytes // batch_bytes))
+            log.end_offset += count
+            log.size_bytes += count * batch_bytes
+            partition.replicated_in += count * batch_bytes
+            copying.follower.count_bytes(partition, 1, count * batch_bytes, now)
+        while len(lags) < int(now):
+            copying.update(counts, len(lags) + 1)
+            lags.append(partition.leader_high_watermark - log.end_offset)
+    return lags, largest
+
+
+@pytest.mark.parametrize(
+    ("round_s", "batch_bytes", "batches_per_round"),
+    [(0.125, 16 << 10, 32), (0.25, MIB, 1), (0.5, 16 << 10, 64), (2.0, 16 << 10, 64)],
+)
+def test_a_copy_catches_up_however_long_a_round_takes(round_s, batch_bytes, batches_per_round):
+    lags, largest = copy_with_slow_rounds(round_s, batch_bytes, batches_per_round)
+    assert lags[-1] == 0
+    assert largest <= 4 * batches_per_round * batch_bytes
