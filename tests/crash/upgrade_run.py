@@ -195,7 +195,9 @@ def restart_broker(cluster: NemesisCluster, broker: int, selector: Path, tree: s
     old_pid = cluster.send(broker, signal.SIGTERM)
     wait_for(f"broker {broker} restarts", lambda: cluster.any_pid(broker) not in (None, old_pid))
     pid = cluster.wait_for_broker(broker, other_than=old_pid)
-    source = Path(selector.with_name(f"source-{pid}").read_text())
+    record = selector.with_name(f"source-{pid}")
+    wait_for(f"broker {broker} records its source", lambda: record.exists() and bool(record.read_text()))
+    source = Path(record.read_text())
     expected = Path(tree, "broker", "strandline_broker") if tree else Path(strandline_broker.__file__).parent
     assert source.parent.samefile(expected), f"broker {broker} runs {source}"
     problems = cluster.wait_until_well(TIMEOUT_S)
