@@ -140,7 +140,7 @@ SHARE_MUTANTS: dict[str, CombinedMutant] = {
         ),
         rule="delivered after acknowledgement",
         topics=_TOPICS,
-        seed=3,
+        seed=10,
     ),
     "renewal-ends-the-lock": CombinedMutant(
         "a leader confirms the renewal of a lock, and lets the lock expire",
