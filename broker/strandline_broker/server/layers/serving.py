@@ -2,9 +2,10 @@
 
 import asyncio
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from strandline_broker.api.append_mirrored import AppendMirroredHandler
+from strandline_broker.api.context import BrokerApi
 from strandline_broker.api.dispatch import Dispatcher
 from strandline_broker.net.server import Server
 from strandline_broker.seams.usage import Usage
@@ -19,11 +20,30 @@ from strandline_broker.server.slowness.watch import SlownessWatch
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from strandline_broker.server.broker import Broker
+    from strandline_broker.api.share_delivery.service import ShareDelivery
+    from strandline_broker.rollback.guard import StoreGuard
+    from strandline_broker.seams.loop_time import LoopTime
     from strandline_broker.server.layers.base import Base
     from strandline_broker.server.layers.replicas import Replicas
     from strandline_broker.server.layers.storage import Storage
+    from strandline_broker.server.loop_delay import LoopDelay
     from strandline_cluster.model.slow_peers import SlowPeer
+
+
+class ServingBroker(BrokerApi, Protocol):
+    """What this layer needs from the broker, beyond what its handlers need."""
+
+    guard: StoreGuard
+    loop_delay: LoopDelay
+    loop_time: Callable[[], LoopTime]
+
+    def is_behind_bucket(self) -> bool:
+        """Return whether the logs may lack records that the bucket has."""
+        ...
+
+    def open_share_delivery(self) -> ShareDelivery:
+        """Return the handler of share consumers."""
+        ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +62,7 @@ class Serving:
 
 
 def create_serving(
-    broker: Broker,
+    broker: ServingBroker,
     base: Base,
     storage: Storage,
     replicas: Replicas,
@@ -101,7 +121,7 @@ def create_serving(
     return Serving(coordinators, handlers, dispatcher, server, clock_watch, slowness, bucket)
 
 
-def _create_coordinators(broker: Broker, base: Base, replicas: Replicas) -> Coordinators:
+def _create_coordinators(broker: ServingBroker, base: Base, replicas: Replicas) -> Coordinators:
     return Coordinators(
         base.config,
         manager=replicas.replication.manager,
@@ -118,7 +138,7 @@ def _create_coordinators(broker: Broker, base: Base, replicas: Replicas) -> Coor
 
 
 def _create_slowness_watch(
-    broker: Broker,
+    broker: ServingBroker,
     base: Base,
     storage: Storage,
     replication: Replication,
