@@ -61,6 +61,9 @@ def _we_reject(case_pattern: str, message: str) -> Rule:
     return lambda difference: message in difference.message and bool(re.search(case_pattern, difference.case))
 
 
+_UNSET_DEAD_LETTERS = Difference(
+    "errors.deadletterqueue.group.enable=None", ("NONE", ["false"]), ("NONE", []), ""
+)
 Rule = Callable[[Difference], bool]
 PERMITTED: dict[str, dict[str, Rule]] = {
     "Produce": {
@@ -85,5 +88,6 @@ PERMITTED: dict[str, dict[str, Rule]] = {
         "Times and sizes may have units": _only_we_accept("ms=7d$", "INVALID_CONFIG"),
         "Values are returned in their canonical form": _is_respelled,
         "`remote.storage.enable=true`": _only_we_accept("^remote.storage.enable=true", "INVALID_CONFIG"),
+        "`errors.deadletterqueue.group.enable`": lambda difference: difference == _UNSET_DEAD_LETTERS,
     },
 }

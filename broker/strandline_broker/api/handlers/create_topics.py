@@ -11,6 +11,7 @@ brokers, and REQUEST_TIMED_OUT is returned meanwhile.
 - Times and sizes may have units, such as `retention.ms=7d`, as they may in a Topic.
 - Values are returned in their canonical form, such as `false` for `FALSE`, because that is what brokers apply.
 - `remote.storage.enable=true` needs no broker setting, because a Cluster with a bucket always supports tiering.
+- `errors.deadletterqueue.group.enable` is returned only if the topic sets it, because it has no cluster-wide default.
 
 Version notes: v4 default partition count and replication factor (-1), v5 returns the configuration, v6
 THROTTLING_QUOTA_EXCEEDED (KIP-599), v7 returns the topic id.
