@@ -36,6 +36,8 @@ async def _is_whole_tail(bucket: ObjectStore, cluster_id: UUID, point: Point, he
     """Return whether neither a tail nor its point splits a transaction in a topic that is live in the tail."""
     if not head.is_whole:
         return False
+    if point.is_whole:
+        return True  # A tail that was taken during the point's uploads may cover a topic that the point shows as deleted.
     topics = (await load_tail(bucket, cluster_id, head.name)).topics
     return not any(topic_id in topics for topic_id, _ in point.splits)
 
