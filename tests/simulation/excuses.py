@@ -406,7 +406,7 @@ class Excuse(Enum):
         mutants=("whole-cut-stalls", "split-cut-taken-for-whole"),
     )
     UNCOVERED_PARTITION = Terms(
-        "A restore to a point splits a transaction in a topic that was deleted or not uploaded during that point "
+        "A restore to a point splits a transaction in a topic whose uploads were off during that point "
         "or its tails. Without tails, it may also do so in a partition that its report names.",
         "partitions that a [point does not cover](../../docs/design/backup.md#restore-points)",
         can_hide_loss=True,

@@ -153,8 +153,10 @@ class History:
         """For each log, the highest tail that was ever stored in which it did not lag."""
         self.covered_logs: dict[PointName, set[TopicPartition]] = {}
         """Every point that was ever stored, with the logs that it covers."""
-        self.left_out: dict[PointName, set[str]] = defaultdict(set)
-        """For each attempt, the labels of the topics that a broker saw as deleted or not uploaded during it."""
+        self.seen_opted_out: dict[PointName, set[str]] = defaultdict(set)
+        """For each attempt, the labels of the topics whose uploads were off in a broker's view during it."""
+        self.seen_deleted: dict[PointName, set[str]] = defaultdict(set)
+        """The same for the topics that a broker's view lacked."""
         self.deleted_until: dict[str, float] = {}
         """By label, when a topic was last undeleted. The time is infinite while the topic is deleted."""
         self.announced_tail_at = -math.inf

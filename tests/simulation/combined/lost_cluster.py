@@ -230,11 +230,11 @@ class LostCluster:
 
     def _check_transactions(self, restored: RestoredCluster, cuts: list[PointName]) -> list[Finding]:
         """Judge all restored logs together, whatever the point and the tails in `cuts` say about their partitions."""
-        left_out = set().union(*(self._history.left_out[cut] for cut in cuts))
+        opted_out = set().union(*(self._history.seen_opted_out[cut] for cut in cuts))
         consistent = {
             name: log
             for name, log in restored.logs.items()
-            if name[0] not in left_out and (self._has_tails or not _is_reported_uncovered(restored, name))
+            if name[0] not in opted_out and (self._has_tails or not _is_reported_uncovered(restored, name))
         }
         findings = list(check_whole(self._journal, self._history, consistent))
         if not findings and any(check_whole(self._journal, self._history, restored.logs)):
@@ -281,14 +281,15 @@ class LostCluster:
         for point in sorted(self._covered_logs, reverse=True):
             if point < tail or log in self._covered_logs[point]:
                 return False
-            if log[0] in self._history.left_out[point]:
+            if log[0] in self._history.seen_opted_out[point] | self._history.seen_deleted[point]:
                 return True
         return False
 
 
 def _is_reported_uncovered(restored: RestoredCluster, log: TopicPartition) -> bool:
+    """Return whether the report lists the log's topic, as in `offline: c:0 d:0,1`."""
     descriptions = (restored.status.get("point") or {}).get("uncovered", ())
-    return any(re.search(rf"\b{partition_of(log)[0]}-\d", text) for text in descriptions)
+    return any(re.search(rf" {partition_of(log)[0]}:\d", text) for text in descriptions)
 
 
 def _check_reported_time(status: Mapping[str, Any], taken_at_ms: int) -> Iterator[Finding]:

@@ -85,7 +85,7 @@ class Points(Feature):
         cluster, history = self.world.cluster, self.world.history
         clock_ms = max(node.clock.now_ms() for node in cluster.nodes)
         first_clock_ms = self._first_clocks_ms.setdefault(request.name, clock_ms)
-        history.left_out[request.name].update(self._left_out_topics())
+        self._note_views(request.name)
         if request.step is Step.HOLD:
             history.promises[request.name] = Promise(
                 cluster.loop.time(),
@@ -99,14 +99,16 @@ class Points(Feature):
                 cut_at=cluster.loop.time()
             )
 
-    def _left_out_topics(self) -> Iterator[str]:
-        """Yield the labels of the topics that a broker sees as deleted or not uploaded."""
+    def _note_views(self, attempt: PointName) -> None:
+        """Note the topics that an attempt has a reason to leave out."""
+        history = self.world.history
         for topic_id, name in self._topic_names.items():
-            if any(
-                topic is None or topic.topic_id != topic_id or is_opted_out(topic.config)
-                for topic in topic_in_views(self.world, name)
-            ):
-                yield self.journal.label(name, topic_id.bytes)
+            label = self.journal.label(name, topic_id.bytes)
+            for topic in topic_in_views(self.world, name):
+                if topic is None or topic.topic_id != topic_id:
+                    history.seen_deleted[attempt].add(label)
+                elif is_opted_out(topic.config):
+                    history.seen_opted_out[attempt].add(label)
 
     def after_stage(self, partition: Partition, records: memoryview, base_offset: int) -> None:
         """Note the offsets of tombstones, because a client that gets no response does not learn them."""
