@@ -38,6 +38,7 @@ REQUEST_READS = {
         "validate_only": "CREATE_TOPICS CREATE_PARTITIONS ALTER_CONFIGS INCREMENTAL_ALTER_CONFIGS UPDATE_FEATURES "
         "ALTER_CLIENT_QUOTAS",
     },
+    "config_rows": {"include_documentation": "DESCRIBE_CONFIGS"},
     "configs": {"config_operation": "INCREMENTAL_ALTER_CONFIGS"},
     "groups": {"topic_id": "OFFSET_COMMIT OFFSET_FETCH CONSUMER_GROUP_HEARTBEAT"},
 }

@@ -31,6 +31,7 @@ from strandline_broker.group.requests import (
     TopicPartitions,
 )
 from strandline_broker.group.shard import GroupShard
+from strandline_broker.machine import EXPIRY
 from strandline_protocol.errors import ErrorCode
 
 _GROUPS = ("g", "h")
@@ -203,7 +204,7 @@ class World(Driver):
                 assert ("join", name) in self.timers
             if group.state is GroupState.COMPLETING_REBALANCE:
                 assert ("sync", name) in self.timers or self.in_flight
-        assert len(self.shard._timers._timers) == len(self.timers)
+        assert {*self.shard._timers._timers, EXPIRY} == self.timers.keys()
 
     def settle(self) -> None:
         """Let nobody ask any more, and everything else happen."""
