@@ -329,8 +329,8 @@ async def test_a_large_chain_gets_a_point_and_no_pause(tmp_path, monkeypatch):
         assert (await chain_of(cluster)).size < 50_000
 
 
-async def test_steadily_slow_pauses_make_tails_rarer_but_a_few_do_not(tmp_path):
-    pause_s = 0.4
+async def test_slow_pauses_make_tails_rarer_only_while_they_last(tmp_path):
+    pause_s, slow_count = 0.8, 6
     async with with_tails(tmp_path, RARE_POINTS_S) as cluster:
         await cluster.create("t")
         producer, cut_at = await cluster.producer(), []
@@ -343,15 +343,15 @@ async def test_steadily_slow_pauses_make_tails_rarer_but_a_few_do_not(tmp_path):
             if step is Step.CUT and broker_id == 0:
                 cut_at.append(now())
                 commits.append(asyncio.ensure_future(commit()))
-                await asyncio.sleep(pause_s)
+                await asyncio.sleep(pause_s if len(cut_at) <= slow_count else 0)
 
         commits, cluster.before_step = [], slow_cut
-        while len(cut_at) < 8:
+        while len(cut_at) < slow_count + 2:
             await asyncio.sleep(1)
         await asyncio.gather(*commits)
-        assert cut_at[4] - cut_at[0] == pytest.approx(4 * TAIL_INTERVAL_S, abs=0.5)
-        assert cut_at[7] - cut_at[6] == pytest.approx(pause_s / DELAY_SHARE, rel=0.1)
-        assert "look for a slow broker" in cluster.state.tail_problem
+        gaps_s = [later - earlier for earlier, later in pairwise(cut_at)]
+        expected_s = [pause_s / DELAY_SHARE] * slow_count + [TAIL_INTERVAL_S]
+        assert gaps_s[: slow_count + 1] == pytest.approx(expected_s, rel=0.15)
 
 
 async def test_many_committed_offsets_make_tails_rarer_even_if_the_attempts_fail(tmp_path, monkeypatch):

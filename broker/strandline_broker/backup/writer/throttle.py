@@ -2,18 +2,16 @@
 
 Two costs of a tail do not depend on its new records: the pause of commits, and the changed offsets of groups.
 
-Pauses in which a commit has waited may take 1 % of the time, after an allowance of 2 s. A broker puts at most 1 MB of
-offsets a second into tails.
+Pauses in which a commit has waited may take a fifth of the time. A broker puts at most 1 MB of offsets a second into tails.
+Only the last attempt counts, so tails return to their interval as soon as an overload ends.
 """
 
 import math
 
 from strandline_broker.backup.writer.facts import Wait
 
-DELAY_SHARE = 0.01
+DELAY_SHARE = 0.2
 """The share of the time that pauses may take in which a commit waits."""
-DELAY_ALLOWANCE_S = 2.0
-"""Such pauses may exceed their share by this much, so that a few slow ones postpone no tail."""
 OFFSETS_BYTES_PER_S = 1_000_000
 """The rate at which one broker may put committed offsets into tails.
 
@@ -27,15 +25,15 @@ _MANY_OFFSETS = (
 
 
 class Throttle:
-    """Adds up the costs of the attempts, including the failed ones. The times are monotonic seconds."""
+    """Remembers the costs of the last attempt, even if it failed. The times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._delays_within_share_at = -math.inf
         self._offsets_within_rate_at = -math.inf
 
     def note_delay(self, delay_s: float, now: float) -> None:
-        """Note how long an attempt has delayed commits."""
-        self._delays_within_share_at = max(self._delays_within_share_at, now) + delay_s / DELAY_SHARE
+        """Note how long a pause that has just ended has delayed commits."""
+        self._delays_within_share_at = now - delay_s + delay_s / DELAY_SHARE
 
     def note_offsets(self, size: int, began: float) -> None:
         """Note the most bytes of offsets that any broker had in an attempt."""
@@ -44,6 +42,6 @@ class Throttle:
     def wait(self) -> Wait:
         """Return the longer of the two waits."""
         return max(
-            Wait(self._delays_within_share_at - DELAY_ALLOWANCE_S / DELAY_SHARE, _SLOW_PAUSES),
+            Wait(self._delays_within_share_at, _SLOW_PAUSES),
             Wait(self._offsets_within_rate_at, _MANY_OFFSETS),
         )
