@@ -344,7 +344,7 @@ class Excuse(Enum):
         can_hide_loss=False,
     )
     MIRROR_OF_UNCLEAN_TOPIC = Terms(
-        "A mirror's status has a wrong source end for a topic with unclean elections.",
+        "A mirror's status is wrong about the source's end or later writes, for a topic with unclean elections.",
         "Kafka's `unclean.leader.election.enable`",
         can_hide_loss=False,
     )

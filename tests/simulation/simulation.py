@@ -28,6 +28,7 @@ from tests.simulation.cold_reader import ColdReader
 from tests.simulation.combined.feature import World
 from tests.simulation.combined.mode import Combined
 from tests.simulation.consumer import Consumer
+from tests.simulation.excuses import Excuse
 from tests.simulation.faults import Faults
 from tests.simulation.group import GroupMember
 from tests.simulation.journal import Journal, TopicPartition, Violation, parse_value
@@ -422,7 +423,10 @@ class Simulation:
                 self.tiers.everything(leader)
         for partition, number in self.journal.partitions.items():
             leader = self._leader(partition)
-            if leader is None or partition[0] in self.journal.unclean:
+            if leader is None:
+                continue
+            if partition[0] in self.journal.unclean:
+                self.journal.excuse(Excuse.UNCLEAN_ELECTION)
                 continue
             if self.tiers is not None and leader.tier is not None:
                 final += self.tiers.everything(leader)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 from tests.checks.history import Read
 from tests.simulation.bucket import Bucket
 from tests.simulation.cold_reader import ColdReader
+from tests.simulation.excuses import Excuse
 from tests.simulation.journal import parse_value
 from tests.simulation.ledger import Ledger
 from tests.simulation.probes import read_batches
@@ -111,7 +112,9 @@ class Tiers:
         name = (self.journal.label(leader.topic, leader.topic_id), leader.index)
         number = self.journal.number_of(name)
         self.probes.check(name)
-        if leader.topic not in self.journal.unclean:
+        if leader.topic in self.journal.unclean:
+            self.journal.excuse(Excuse.UNCLEAN_ELECTION)
+        else:
             self.probes.note_local(leader)
         truth = self.ledger.truth(name)
         local_start = leader.log.start_offset

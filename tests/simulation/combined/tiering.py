@@ -158,5 +158,7 @@ class Tiering(Feature):
         for partition in self._tiered():
             assert partition.leader is not None
             # The tiers of a compacted partition may hold different records. `Restore` compares their keys.
-            if not partition.leader.log.config.compact:
+            if partition.leader.log.config.compact:
+                self.journal.excuse(Excuse.INDEPENDENT_COMPACTION)
+            else:
                 self.world.tiers.everything(partition.leader)

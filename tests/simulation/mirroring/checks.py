@@ -129,15 +129,17 @@ def check_promotion(world: World, topic: TopicStatus) -> Iterator[Finding]:
 
 def check_late_writes(world: World, topic: TopicStatus) -> Iterator[Finding]:
     """Records that the source received after the promotion are reported, and nothing else is."""
-    if topic.name == UNCLEAN:
-        return
     known = {row.partition: max(row.copied or 0, row.source_end or 0) for row in topic.partitions}
     has_late = any(
         len(world.observer.current(key).entries) > known.get(key[1], 0)
         for key in world.source.states()
         if key[0] == topic.name
     )
-    if has_late != any(problem.reason is Reason.SOURCE_STILL_WRITTEN for problem in topic.problems):
+    if has_late == any(problem.reason is Reason.SOURCE_STILL_WRITTEN for problem in topic.problems):
+        return
+    if topic.name == UNCLEAN:
+        world.journal.excuse(Excuse.MIRROR_OF_UNCLEAN_TOPIC)
+    else:
         yield "false status", f"the source has {'' if has_late else 'no '}later records: {topic}"
 
 
