@@ -48,14 +48,13 @@ from strandline_broker.server.outdated_brokers import OutdatedBrokersError
 from strandline_broker.server.volume import write_exit_reason
 from strandline_cluster.network.name_lookups import NameLookups
 from strandline_cluster.stores.sqlite_store import SqliteStore
-from strandline_cluster.stores.store import StoreError
+from strandline_cluster.stores.store import ClusterStore, StoreError
 from strandline_protocol import cold
 from strandline_protocol.errors import IdentityError
 
 if TYPE_CHECKING:
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.monitoring.http import HttpServer
-    from strandline_cluster.stores.store import ClusterStore
 
 logger = logging.getLogger(__name__)
 

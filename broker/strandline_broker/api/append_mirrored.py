@@ -28,37 +28,33 @@ from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from strandline_broker.api.authorization import ALTER_TOPIC_CONFIGS, WRITE_TOPIC
-from strandline_broker.audit import Change
+from strandline_broker.audit import Actor, Change
 from strandline_broker.limits import LimitReached
 from strandline_broker.log.batches import mirrored
 from strandline_broker.log.batches.inspection import in_thread
-from strandline_broker.net.connection import HOLD, Pending
+from strandline_broker.net.connection import HOLD, Connection, Pending
 from strandline_broker.net.metrics import CloseReason
-from strandline_broker.replica.partition import Alignment
+from strandline_broker.replica.partition import Alignment, Partition
 from strandline_cluster.access.quotas import Limit
 from strandline_protocol.append_mirrored import (
     QUERY,
     AppendMirroredResponse,
+    MirroredAppend,
     MirroredResult,
     decode_request,
     encode_response,
 )
 from strandline_protocol.errors import ErrorCode, KafkaError
-from strandline_protocol.produce import new_result
+from strandline_protocol.produce import ProduceResult, new_result
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from strandline_broker.api.context import BrokerApi
     from strandline_broker.api.outcomes import Failures
-    from strandline_broker.audit import Actor
-    from strandline_broker.net.connection import Connection
     from strandline_broker.replica.disk_pressure import DiskPressure
-    from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.table import PartitionTable
     from strandline_protocol.apis import RequestHeader
-    from strandline_protocol.append_mirrored import MirroredAppend
-    from strandline_protocol.produce import ProduceResult
 
 logger = logging.getLogger(__name__)
 

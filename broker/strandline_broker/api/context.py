@@ -26,7 +26,7 @@ from strandline_cluster.reports.headroom import Headroom
 from strandline_cluster.stores.store import ClusterStore
 from strandline_cluster.views.view import ClusterView
 from strandline_protocol import cold
-from strandline_protocol.apis import Registry
+from strandline_protocol.apis import ApiKey, Registry
 from strandline_protocol.errors import ErrorCode
 
 if TYPE_CHECKING:
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Marker
     from strandline_broker.share.state import ShareStateStore
     from strandline_broker.txn_partition import TxnPartition
-    from strandline_protocol.apis import ApiKey
     from strandline_protocol.primitives import EncodedRow
 
 _MILLISECOND = timedelta(milliseconds=1)

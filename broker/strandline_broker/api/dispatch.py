@@ -30,30 +30,33 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from strandline_broker.api.audited_changes import CommitSeries, is_audited, record_changes
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
-from strandline_broker.api.context import Request
-from strandline_broker.api.held_requests import REQUESTED_PARTITIONS
+from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.held_requests import REQUESTED_PARTITIONS, HeldRequests, PartitionName
 from strandline_broker.api.served_apis import SERVED_APIS, HandlerKind
 from strandline_broker.limits import note_reached
-from strandline_broker.net.connection import HOLD, Pending, RequestHandler
+from strandline_broker.net.connection import HOLD, Connection, Pending, RequestHandler
 from strandline_broker.net.metrics import CloseReason
 from strandline_cluster.access.quotas import Limit
 from strandline_protocol import append_mirrored, cold
-from strandline_protocol.apis import CUT_KEY, PROBE_KEY, ApiKey, Registry, decode_request_header
+from strandline_protocol.apis import (
+    CUT_KEY,
+    PROBE_KEY,
+    ApiKey,
+    Registry,
+    RequestHeader,
+    decode_request_header,
+)
 from strandline_protocol.errors import ResponseTooLarge
 
 if TYPE_CHECKING:
     from types import ModuleType
 
-    from strandline_broker.api.context import BrokerApi
     from strandline_broker.api.error_causes import ErrorCounts
     from strandline_broker.api.handlers.fetch import FetchHandler
     from strandline_broker.api.handlers.produce import ProduceHandler
-    from strandline_broker.api.held_requests import HeldRequests, PartitionName
     from strandline_broker.api.sasl import SaslGate
     from strandline_broker.api.share_delivery.service import ShareDelivery
     from strandline_broker.net.buffers import Response
-    from strandline_broker.net.connection import Connection
-    from strandline_protocol.apis import RequestHeader
 
 logger = logging.getLogger(__name__)
 

@@ -30,6 +30,7 @@ from strandline_protocol.errors import ErrorCode, KafkaError
 from strandline_protocol.fetch import (
     FIRST_WITH_TOPIC_IDS,
     SMALL_RESPONSE_BYTES,
+    FetchRequest,
     Row,
     encode_fetch_response,
     encode_small_fetch_response,
@@ -48,7 +49,6 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.table import PartitionTable
     from strandline_cluster.views.view import ClusterView
-    from strandline_protocol.fetch import FetchRequest
 
 FINAL_EPOCH: Final = -1
 INITIAL_EPOCH: Final = 0

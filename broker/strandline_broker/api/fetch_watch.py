@@ -24,12 +24,11 @@ thus costs each partition only one notification.
 from math import inf
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
-from strandline_broker.replica.partition import FetchWaiter
+from strandline_broker.replica.partition import FetchWaiter, Partition
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from strandline_broker.replica.partition import Partition
     from strandline_protocol.fetch import FetchRequest
     from strandline_protocol.produce import TopicKey
 

@@ -51,7 +51,7 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.api.rack_inference import ConsumedPartition, RackInference, stalls_at_followers
 from strandline_broker.net.deadline import Deadline
 from strandline_broker.net.metrics import CloseReason
-from strandline_cluster.model import NO_LEADER, BrokerPhase
+from strandline_cluster.model import NO_LEADER, BrokerLease, BrokerPhase
 from strandline_cluster.settings.rack_subnets import NO_RACK
 from strandline_protocol.errors import ErrorCode, KafkaError
 
@@ -62,7 +62,6 @@ if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.table import PartitionTable
-    from strandline_cluster.model import BrokerLease
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

@@ -23,7 +23,7 @@ Once the wait is over, requests for the partition fail immediately. Otherwise on
 delaying a producer's writes to all other partitions on the same connection.
 """
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from strandline_broker.api.fetch_sessions import can_name_topic
 from strandline_protocol.apis import ApiKey
@@ -31,7 +31,6 @@ from strandline_protocol.apis import ApiKey
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable, Iterable, Mapping
-    from typing import Any
 
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.manager import ReplicaManager

@@ -25,14 +25,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
 from strandline_broker.api.error_causes import Blame, cause_of
-from strandline_broker.problems import Kind, PartitionId
+from strandline_broker.problems import Kind, PartitionId, Problems
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from strandline_broker.problems import Problems
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
 

@@ -32,21 +32,19 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.net.buffers import Response
-from strandline_broker.net.connection import Pending
+from strandline_broker.net.connection import Connection, Pending
 from strandline_broker.net.limits import LOGIN_FRAME_BYTES
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.security.exchange import OAUTHBEARER, Check, Failure, Success
 from strandline_broker.security.session import SaslSession, SessionState, TokenResult, new_exchange
 from strandline_broker.security.users import Users
-from strandline_protocol.apis import KAFKA_RANGES, ApiKey
+from strandline_protocol.apis import KAFKA_RANGES, ApiKey, RequestHeader
 from strandline_protocol.primitives import INT32
 from strandline_protocol.sasl import encode_sasl_authenticate_response, encode_sasl_handshake_response
 
 if TYPE_CHECKING:
-    from strandline_broker.net.connection import Connection
     from strandline_broker.seams.clock import Clock
     from strandline_broker.security.oauth import Verifier
-    from strandline_protocol.apis import RequestHeader
 
 logger = logging.getLogger(__name__)
 

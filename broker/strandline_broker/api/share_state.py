@@ -16,16 +16,14 @@ from typing import TYPE_CHECKING
 from strandline_broker.api.authorization import CLUSTER_ACTION
 from strandline_broker.api.topics import check_admin
 from strandline_broker.coordinator.share import ResultTicket
-from strandline_broker.net.connection import Pending
+from strandline_broker.net.connection import Connection, Pending
 from strandline_broker.share.coordinator import messages
 from strandline_broker.share.coordinator.operations import SUMMARIZE, Operation
-from strandline_protocol.apis import ApiKey
+from strandline_protocol.apis import ApiKey, RequestHeader
 from strandline_protocol.errors import KafkaError
 
 if TYPE_CHECKING:
     from strandline_broker.api.context import BrokerApi
-    from strandline_broker.net.connection import Connection
-    from strandline_protocol.apis import RequestHeader
 
 
 class ShareStateHandler:

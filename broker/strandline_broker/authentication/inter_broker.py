@@ -28,7 +28,7 @@ from strandline_broker.authentication.file_version import FileVersion, read_vers
 from strandline_broker.authentication.peer_tls import PeerTls, load_or_create_key
 from strandline_broker.log.integrity.damage import MAX_BATCH_BYTES
 from strandline_broker.net.metrics import CloseReason
-from strandline_broker.net.peers import SocketPeers
+from strandline_broker.net.peers import Peers, SocketPeers
 from strandline_broker.problems import Kind, Problems
 from strandline_cluster.model import LEASE
 
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from strandline_broker.api.sasl import SaslAuthenticator
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.net.connection import Connection
-    from strandline_broker.net.peers import Peers
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.network import Network
     from strandline_broker.security.users import Users

@@ -32,14 +32,13 @@ from typing import TYPE_CHECKING, Final
 
 from strandline_broker.net.tls import NotTlsError
 from strandline_broker.seams import system
-from strandline_cluster.model import LEASE
+from strandline_cluster.model import LEASE, BrokerLease
 from strandline_tiered.stores.file_sync import sync_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from strandline_broker.tasks import Tasks
-    from strandline_cluster.model import BrokerLease
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

@@ -37,7 +37,7 @@ from strandline_broker.security.users import (
     users_of,
 )
 from strandline_cluster.access.user_credentials import SALT_SECRET, UserEntry, entries_of, read_credentials
-from strandline_cluster.stores.store import Unavailable
+from strandline_cluster.stores.store import ClusterStore, Unavailable
 from strandline_cluster.validation.yaml_text import TextError, decode
 
 if TYPE_CHECKING:
@@ -49,7 +49,6 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.threads import Threads
     from strandline_cluster.access.acl import AclRule
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

@@ -38,6 +38,7 @@ from strandline_broker.seams.waiting import wait_for_event
 from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_cluster.access.user_credentials import CLIENT_KEY_PREFIX, entries_of, read_credentials
 from strandline_cluster.bucket.flush import (
+    Duties,
     FlushPhase,
     FlushState,
     flush_of,
@@ -55,13 +56,14 @@ from strandline_cluster.model import (
     RESTORED_MANAGER,
     TOPIC,
     AccessRules,
+    Cluster,
     GroupDeclaration,
     PartitionSet,
     Topic,
 )
 from strandline_cluster.network.backoff import Backoff
 from strandline_cluster.partitions.internal_topics import CONSUMER_OFFSETS
-from strandline_cluster.stores.store import StoreError, Unavailable
+from strandline_cluster.stores.store import ClusterStore, StoreError, Unavailable
 from strandline_tiered.formats.cluster_record import (
     REFRESH_INTERVAL_MS,
     BlockedFlush,
@@ -73,7 +75,7 @@ from strandline_tiered.formats.cluster_record import (
 from strandline_tiered.formats.envelope import FormatError, UnsupportedVersion
 from strandline_tiered.formats.keys import PURGE_MARK, RecordName
 from strandline_tiered.protocol.newest_objects import collect_records, load_newest_record, problem_of
-from strandline_tiered.stores.object_store import ObjectStoreError, Rejected, put_verified
+from strandline_tiered.stores.object_store import ObjectStore, ObjectStoreError, Rejected, put_verified
 
 if TYPE_CHECKING:
     import random
@@ -82,12 +84,8 @@ if TYPE_CHECKING:
 
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.seams.clock import Clock
-    from strandline_cluster.bucket.flush import Duties
-    from strandline_cluster.model import Cluster
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.cache import Change
     from strandline_cluster.views.view import ClusterView
-    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 

@@ -17,7 +17,7 @@ import struct
 from functools import partial
 from typing import TYPE_CHECKING
 
-from strandline_broker.backup.cuts.links import Links
+from strandline_broker.backup.cuts.links import Connect, Links
 from strandline_broker.backup.cuts.messages import Done, Failed, Request, Response, Step
 from strandline_broker.backup.participant import Participant
 from strandline_broker.backup.points.deletions import PinKeeper
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Iterable
 
-    from strandline_broker.backup.cuts.links import Connect
     from strandline_broker.backup.offset_snapshots import OffsetsSlot
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.transactions import TransactionCoordinator

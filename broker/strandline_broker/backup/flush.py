@@ -34,7 +34,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.backup.flush_duties import DutyTable
 from strandline_broker.backup.flush_progress import FlushProgress, has_unflushed_writes
-from strandline_broker.membership.lease_keeper import LeaseLost
+from strandline_broker.membership.lease_keeper import LeaseKeeper, LeaseLost
 from strandline_cluster.bucket.flush import (
     ANNOTATION_DELETION_MARKED,
     MAX_OPTED_OUT,
@@ -65,7 +65,7 @@ from strandline_cluster.model import (
     cluster_state_name,
 )
 from strandline_cluster.stores.patches import annotate_state, swap_annotation
-from strandline_cluster.stores.store import Conflict, StoreError, Unavailable
+from strandline_cluster.stores.store import ClusterStore, Conflict, StoreError, Unavailable
 from strandline_tiered.formats.envelope import UnsupportedVersion
 from strandline_tiered.formats.flush_digest import combine, format_digest
 from strandline_tiered.stores.object_store import ObjectStoreError
@@ -75,11 +75,9 @@ if TYPE_CHECKING:
 
     from strandline_broker.backup.keeper import BucketKeeper
     from strandline_broker.backup.writer.points import PointWriter
-    from strandline_broker.membership.lease_keeper import LeaseKeeper
     from strandline_broker.replica.table import PartitionTable
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import Tiering
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

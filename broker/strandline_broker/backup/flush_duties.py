@@ -11,13 +11,12 @@ computes them again only if that slice has changed. See docs/design/control-loop
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from strandline_cluster.bucket.flush import join_duties, slice_duties
+from strandline_cluster.bucket.flush import Duties, SliceDuties, join_duties, slice_duties
 from strandline_cluster.views.lazy_partitions import in_steps, may_list
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from strandline_cluster.bucket.flush import Duties, SliceDuties
     from strandline_cluster.model import PartitionSet
     from strandline_cluster.views.cache import ClusterCache
 

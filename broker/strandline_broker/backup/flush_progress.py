@@ -27,10 +27,18 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.log.config import LONG_MAX
-from strandline_broker.replica.partition import Alignment, Marker
+from strandline_broker.replica.partition import Alignment, Marker, Partition
 from strandline_broker.tiering.compacted import has_removed_records
 from strandline_broker.tiering.scrub import BucketScrub
-from strandline_cluster.bucket.flush import FlushReport, describe, uploads_records, uploads_snapshots
+from strandline_cluster.bucket.flush import (
+    Duties,
+    Duty,
+    FlushReport,
+    FlushState,
+    describe,
+    uploads_records,
+    uploads_snapshots,
+)
 from strandline_protocol.errors import KafkaError
 from strandline_tiered.formats.flush_digest import combine, format_digest, partition_digest
 from strandline_tiered.protocol.machine import ArchiverPhase
@@ -42,12 +50,10 @@ if TYPE_CHECKING:
     from strandline_broker.backup.keeper import BucketKeeper
     from strandline_broker.backup.offset_snapshots import OffsetsSlot
     from strandline_broker.problems import PartitionId
-    from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.table import PartitionTable
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import Tiering
-    from strandline_cluster.bucket.flush import Duties, Duty, FlushState
 
 logger = logging.getLogger(__name__)
 

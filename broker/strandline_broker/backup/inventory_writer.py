@@ -32,17 +32,15 @@ from strandline_tiered.formats.inventory import (
     read_inventory,
     write_inventory,
 )
-from strandline_tiered.formats.keys import POINT_SUFFIX, topic_id_of
+from strandline_tiered.formats.keys import POINT_SUFFIX, InventoryName, topic_id_of
 from strandline_tiered.protocol.newest_objects import delete_all
-from strandline_tiered.stores.object_store import NoSuchObject, ObjectStoreError
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, ObjectStoreError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
     from uuid import UUID
 
     from strandline_broker.seams.clock import Clock
-    from strandline_tiered.formats.keys import InventoryName
-    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 

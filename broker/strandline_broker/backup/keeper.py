@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.backup.cluster_recorder import ClusterRecorder
 from strandline_broker.backup.inventory_writer import InventoryWriter
-from strandline_broker.backup.offset_snapshots import OffsetSnapshots
-from strandline_broker.tasks import in_groups
+from strandline_broker.backup.offset_snapshots import OffsetSnapshots, OffsetsSlot
+from strandline_broker.tasks import Tasks, in_groups
 from strandline_broker.tiering.scrub import BucketScrub
 from strandline_broker.tiering.topic_records import TopicRecorder
 from strandline_broker.tiering.topic_sweeper import TopicSweeper
@@ -39,10 +39,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Iterable
 
-    from strandline_broker.backup.offset_snapshots import OffsetsSlot
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.tasks import Tasks
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import Tiering
     from strandline_cluster.stores.store import ClusterStore

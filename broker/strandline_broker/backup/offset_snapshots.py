@@ -31,7 +31,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, cast
 from uuid import UUID
 
-from strandline_broker.coordinator.slot import Phase
+from strandline_broker.coordinator.slot import Phase, Slot
 from strandline_broker.group.requests import ZERO_UUID
 from strandline_broker.log.state.epochs import LeaderEpochs
 from strandline_broker.problems import Kind, Lasting, PartitionId, Problems, Tier
@@ -44,13 +44,12 @@ from strandline_tiered.formats.keys import OffsetsName, PartitionKeys
 from strandline_tiered.formats.offsets_snapshot import CommittedOffset, OffsetsEncoder, encode_topic
 from strandline_tiered.formats.share_ranges import encode_ranges, exhausted_ranges
 from strandline_tiered.protocol.newest_objects import collect_offsets, problem_of
-from strandline_tiered.stores.object_store import ObjectStoreError, put_verified
+from strandline_tiered.stores.object_store import ObjectStore, ObjectStoreError, put_verified
 
 if TYPE_CHECKING:
     import random
     from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping
 
-    from strandline_broker.coordinator.slot import Slot
     from strandline_broker.group.offsets import Cut
     from strandline_broker.group.records import OffsetValue
     from strandline_broker.group.shard import GroupShard
@@ -59,7 +58,6 @@ if TYPE_CHECKING:
     from strandline_broker.share.coordinator.operations import Stored
     from strandline_broker.share.coordinator.shard import ShareShard
     from strandline_broker.share.state import SharePartitionKey
-    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 

@@ -51,7 +51,7 @@ from strandline_broker.backup.cuts.messages import (
 from strandline_broker.backup.points.part import PointPart
 from strandline_broker.backup.tails.offsets import TailOffsets
 from strandline_broker.backup.tails.part import TailPart
-from strandline_broker.coordinator.slot import Phase
+from strandline_broker.coordinator.slot import Phase, Slot
 from strandline_broker.seams.waiting import Pacer
 from strandline_broker.txn.written_topics import merged
 from strandline_cluster.partitions.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
@@ -66,7 +66,6 @@ if TYPE_CHECKING:
     from strandline_broker.backup.offset_snapshots import OffsetsSlot
     from strandline_broker.backup.points.deletions import PinKeeper
     from strandline_broker.backup.tails.leaders import LeaderDigests
-    from strandline_broker.coordinator.slot import Slot
     from strandline_broker.coordinator.transactions import TransactionCoordinator
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import Tiering

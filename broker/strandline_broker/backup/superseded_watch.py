@@ -14,20 +14,17 @@ See docs/design/backup.md#restoring-from-the-manifest.
 import logging
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.problems import Kind
-from strandline_tiered.formats.cluster_record import REFRESH_INTERVAL_MS
+from strandline_broker.problems import Kind, Problems
+from strandline_tiered.formats.cluster_record import REFRESH_INTERVAL_MS, ClusterRecord
 from strandline_tiered.reading.cluster_catalog import read_clusters
-from strandline_tiered.stores.object_store import ObjectStoreError
+from strandline_tiered.stores.object_store import ObjectStore, ObjectStoreError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from strandline_broker.backup.cluster_recorder import ClusterRecorder
-    from strandline_broker.problems import Problems
     from strandline_broker.seams.clock import Clock
-    from strandline_tiered.formats.cluster_record import ClusterRecord
     from strandline_tiered.reading.lineage import StoredCluster
-    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 

@@ -12,19 +12,16 @@ Source: Apache Kafka 4.2, `SocketServerConfigs.listenerListToEndPoints`, `KafkaC
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from strandline_broker.net.server import ListenerConfig
-from strandline_broker.net.tls import TlsConfig
+from strandline_broker.net.tls import TlsConfig, TlsSource
 from strandline_broker.security.exchange import MECHANISMS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from strandline_broker.net.connection import Connection
-    from strandline_broker.net.tls import TlsSource
 
 PLAINTEXT = "PLAINTEXT"
 SSL = "SSL"

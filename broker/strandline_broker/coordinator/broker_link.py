@@ -9,14 +9,13 @@ request.
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from strandline_broker.net.peers import PeerError
+from strandline_broker.net.peers import PeerConnection, PeerError
 from strandline_protocol import cold
 from strandline_protocol.errors import DecodeError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
-    from strandline_broker.net.peers import PeerConnection
     from strandline_protocol.apis import ApiKey
 
 

@@ -15,7 +15,7 @@ import importlib
 import itertools
 import logging
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
@@ -27,7 +27,7 @@ from strandline_broker.coordinator.losses import LossChecker
 from strandline_broker.coordinator.offset_queries import OffsetQueries
 from strandline_broker.coordinator.offset_retention import OffsetRetention, Size
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
-from strandline_broker.group.config import SHARE_PARTITION_BYTES
+from strandline_broker.group.config import SHARE_PARTITION_BYTES, GroupConfig
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.limits import LimitReached
 from strandline_cluster.lifecycle.suspension import suspension_of
@@ -45,12 +45,10 @@ from strandline_protocol.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Awaitable, Callable, Iterator
 
     from strandline_broker.coordinator.share_lifecycle import ShareLifecycle
     from strandline_broker.coordinator.share_recovery import RestoredShareGroups
     from strandline_broker.coordinator.slot import Slot
-    from strandline_broker.group.config import GroupConfig
     from strandline_broker.group.offsets import DeletedTopics
     from strandline_broker.group.requests import (
         CommitRequest,

@@ -18,18 +18,16 @@ The heartbeats of consumer groups and share groups use the same proof, but accep
 import asyncio
 from typing import TYPE_CHECKING, Final, cast
 
-from strandline_broker.coordinator.slot import Phase
-from strandline_broker.replica.partition import Marker
+from strandline_broker.coordinator.slot import Phase, Slot
+from strandline_broker.replica.partition import Marker, Partition
 from strandline_broker.seams.waiting import wait_for_event
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from strandline_broker.coordinator.slot import Slot
     from strandline_broker.group.outbox import Append
     from strandline_broker.group.shard import GroupShard
     from strandline_broker.machine import StateMachine
-    from strandline_broker.replica.partition import Partition
 
 PROOF_TIMEOUT_S: Final = 5.0
 """Long enough for `server.successor_watch` to find a successor, and far below the clients' default timeouts."""

@@ -22,12 +22,12 @@ Source: Apache Kafka 4.2, `TransactionMarkerChannelManager`, `TransactionMarkerR
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from strandline_broker.coordinator.broker_link import BrokerLink
 from strandline_broker.limits import RateLimitedLog
-from strandline_broker.net.peers import PeerError
+from strandline_broker.net.peers import PeerConnection, PeerError
 from strandline_broker.replica.partition import Marker
 from strandline_broker.txn_partition import TxnPartition
 from strandline_cluster.model import NO_LEADER
@@ -37,13 +37,11 @@ from strandline_protocol.errors import ErrorCode, KafkaError
 from strandline_protocol.produce import ProduceResult, new_result
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Mapping
     from uuid import UUID
 
     from strandline_broker.coordinator.groups import GroupCoordinator
     from strandline_broker.coordinator.purged import PurgedPartitions
     from strandline_broker.machine import Body, Decision, Ticket
-    from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.table import PartitionTable
     from strandline_broker.seams.clock import Clock
     from strandline_cluster.views.cache import TopicView

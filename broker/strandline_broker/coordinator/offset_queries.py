@@ -22,7 +22,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from strandline_broker.coordinator.broker_link import BrokerLink
-from strandline_broker.net.peers import PeerError
+from strandline_broker.net.peers import PeerConnection, PeerError
 from strandline_broker.replica.record_count import batch_limit
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode, KafkaError
@@ -30,7 +30,6 @@ from strandline_protocol.errors import ErrorCode, KafkaError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
-    from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.table import PartitionTable
     from strandline_cluster.views.view import ClusterView

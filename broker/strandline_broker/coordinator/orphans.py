@@ -28,7 +28,7 @@ from uuid import UUID
 
 from strandline_broker.coordinator.broker_link import BrokerLink
 from strandline_broker.machine import ProducerEpoch
-from strandline_broker.net.peers import PeerError
+from strandline_broker.net.peers import PeerConnection, PeerError
 from strandline_broker.replica import uncoordinated
 from strandline_broker.txn_partition import TxnPartition
 from strandline_cluster.model import PARTITION_SET
@@ -41,7 +41,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.coordinator.transactions import TransactionCoordinator
     from strandline_broker.log.producers import ProducerEntry
-    from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock

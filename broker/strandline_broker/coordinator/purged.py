@@ -17,13 +17,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_cluster.model import MALFORMED, MAX_PURGED_IDS, PARTITION_SET, TOPIC, Topic
 from strandline_cluster.partitions.internal_topics import INTERNAL_TOPICS
-from strandline_cluster.stores.store import StoreError
+from strandline_cluster.stores.store import ClusterStore, StoreError
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
     from strandline_broker.txn_partition import TxnPartition
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

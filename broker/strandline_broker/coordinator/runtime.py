@@ -29,13 +29,13 @@ import math
 from collections import deque
 from typing import TYPE_CHECKING, cast
 
-from strandline_broker.coordinator.loading import replay_log
+from strandline_broker.coordinator.loading import OffsetAlignments, replay_log
 from strandline_broker.coordinator.slot import LoadWait, PendingBatch, Phase, Slot
 from strandline_broker.coordinator.timers import Timers
 from strandline_broker.limits import RateLimitedLog
-from strandline_broker.machine import EXPIRY, StateMachine
-from strandline_broker.problems import Kind
-from strandline_broker.replica.partition import Alignment, Marker
+from strandline_broker.machine import EXPIRY, Decision, Effects, StateMachine, Ticket
+from strandline_broker.problems import Kind, Problems
+from strandline_broker.replica.partition import Alignment, Marker, Partition
 from strandline_broker.seams.collector import gc_disabled
 from strandline_protocol.batch import HEADER_SIZE, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record, build_batch
 from strandline_protocol.compression import Compression
@@ -45,12 +45,8 @@ from strandline_protocol.produce import new_result
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable, Iterator
 
-    from strandline_broker.coordinator.loading import OffsetAlignments
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.producers import Verification
-    from strandline_broker.machine import Decision, Effects, Ticket
-    from strandline_broker.problems import Problems
-    from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.table import PartitionTable
     from strandline_broker.seams.clock import Clock
 

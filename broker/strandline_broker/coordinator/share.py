@@ -16,7 +16,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
-from strandline_broker.coordinator.loading import OffsetAlignments
+from strandline_broker.coordinator.loading import OffsetAlignments, SnapshotSource
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.coordinator.share_recovery import saved_states
 from strandline_broker.share.coordinator.operations import DELETE, Operation, check_key
@@ -24,14 +24,13 @@ from strandline_broker.share.coordinator.shard import Call, Environment, ShareSh
 from strandline_cluster.model import ANNOTATION_USES_SHARE_GROUPS, NO_LEADER
 from strandline_cluster.partitions.internal_topics import SHARE_GROUP_STATE, share_partition_for
 from strandline_cluster.stores.patches import annotate_state
-from strandline_cluster.stores.store import StoreError
+from strandline_cluster.stores.store import ClusterStore, StoreError
 from strandline_protocol.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Awaitable, Callable, Iterable
 
-    from strandline_broker.coordinator.loading import SnapshotSource
     from strandline_broker.coordinator.slot import Slot
     from strandline_broker.machine import Body, Ticket
     from strandline_broker.problems import Problems
@@ -39,7 +38,6 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.share.coordinator.messages import Result
     from strandline_broker.share.state import SharePartitionKey
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

@@ -18,9 +18,9 @@ import logging
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from strandline_broker.coordinator.share import ResultTicket
+from strandline_broker.coordinator.share import ResultTicket, ShareCoordinator
 from strandline_broker.limits import LimitReached, RateLimitedLog
-from strandline_broker.net.peers import PeerError
+from strandline_broker.net.peers import PeerConnection, PeerError
 from strandline_broker.share.coordinator import messages
 from strandline_broker.share.coordinator.operations import (
     DELETE,
@@ -40,8 +40,6 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Awaitable, Callable, Sequence
 
-    from strandline_broker.coordinator.share import ShareCoordinator
-    from strandline_broker.net.peers import PeerConnection
     from strandline_broker.share.exhausted import Span
     from strandline_protocol.apis import ApiKey
 

@@ -10,14 +10,13 @@ from enum import Enum
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from strandline_broker.machine import StateMachine
+from strandline_broker.machine import Body, StateMachine, Ticket
 from strandline_protocol.errors import ErrorCode
 from strandline_protocol.produce import ProduceResult
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from strandline_broker.machine import Body, Ticket
     from strandline_broker.problems import PartitionId
     from strandline_broker.replica.partition import Partition
 

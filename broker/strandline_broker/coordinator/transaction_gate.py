@@ -31,14 +31,13 @@ from typing import TYPE_CHECKING, Any, Final
 from strandline_broker.coordinator.broker_link import BrokerLink
 from strandline_broker.limits import note_reached
 from strandline_broker.machine import ProducerEpoch
-from strandline_broker.net.peers import PeerError
+from strandline_broker.net.peers import PeerConnection, PeerError
 from strandline_broker.txn_partition import TxnPartition
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from strandline_broker.coordinator.transactions import TransactionCoordinator
-    from strandline_broker.net.peers import PeerConnection
 
 logger = logging.getLogger(__name__)
 

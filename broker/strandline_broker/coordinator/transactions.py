@@ -24,33 +24,30 @@ from typing import TYPE_CHECKING
 from strandline_broker.coordinator.additions import SharedAdditions
 from strandline_broker.coordinator.commit_pause import CommitPause
 from strandline_broker.coordinator.id_limit import IdLimit
-from strandline_broker.coordinator.markers import MarkerSender
+from strandline_broker.coordinator.markers import Job, MarkerSender, WriteMarker
 from strandline_broker.coordinator.purged import PurgedPartitions
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.coordinator.slot import Phase, Slot
 from strandline_broker.coordinator.tickets import AwaitedTicket
-from strandline_broker.seams.clock import unconfirmed_ms
+from strandline_broker.seams.clock import Clock, unconfirmed_ms
 from strandline_broker.txn.shard import TransactionShard, Unfinished, error_only
 from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION, NO_ID
 from strandline_cluster.model import ANNOTATION_USES_TRANSACTIONS, NO_LEADER
 from strandline_cluster.partitions.internal_topics import TRANSACTION_STATE, partition_for
 from strandline_cluster.reports.clock_skew import MAX_SKEW_MS
 from strandline_cluster.stores.patches import annotate_state
-from strandline_cluster.stores.store import StoreError
+from strandline_cluster.stores.store import ClusterStore, StoreError
 from strandline_protocol.errors import ErrorCode, KafkaError, quoted
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 
-    from strandline_broker.coordinator.markers import Job, WriteMarker
     from strandline_broker.machine import Body, Decision, Effects, ProducerEpoch, Ticket
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.problems import Problems
     from strandline_broker.replica.table import PartitionTable
-    from strandline_broker.seams.clock import Clock
     from strandline_broker.txn.config import TransactionConfig
     from strandline_broker.txn_partition import TxnPartition
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

@@ -41,7 +41,7 @@ import logging
 import struct
 import threading
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, NoReturn, Protocol
@@ -50,7 +50,7 @@ from crc32c import crc32c
 from mypy_extensions import mypyc_attr
 
 from strandline_broker.log.batches.validate import validate_client_batch
-from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.config import LONG_MAX, LogConfig
 from strandline_broker.log.disk.changes import ATTEMPTS, FileChanges, attempt
 from strandline_broker.log.disk.files import ClosedFile, FileCache
 from strandline_broker.log.disk.turns import Turns
@@ -62,7 +62,10 @@ from strandline_broker.log.names import (
 )
 from strandline_broker.log.producers import (
     DEFAULT_EXPIRATION_MS,
+    ProducerEntry,
     ProducerState,
+    ReplayGap,
+    Verification,
     note_batch,
     note_control_batch,
 )
@@ -79,15 +82,15 @@ from strandline_broker.log.segments.segment import (
 )
 from strandline_broker.log.state.abort_counts import AbortCounts
 from strandline_broker.log.state.append_times import AppendTimes
-from strandline_broker.log.state.boundaries import Boundaries
+from strandline_broker.log.state.boundaries import Boundaries, LogTier
 from strandline_broker.log.state.checkpoints import encode_epochs
 from strandline_broker.log.state.compaction_history import CompactionHistory
 from strandline_broker.log.state.evidence import LastRun
 from strandline_broker.log.state.producer_history import ProducerHistory, forget_compacted_transactions
 from strandline_broker.log.state.small_files import EPOCHS
 from strandline_broker.log.state.snapshot_files import SnapshotFiles
-from strandline_broker.log.state.transactions import ALL_SETTLED, DamagedIndex
-from strandline_broker.seams.disk import DiskError, is_out_of_descriptors
+from strandline_broker.log.state.transactions import ALL_SETTLED, AbortedTransaction, DamagedIndex
+from strandline_broker.seams.disk import Disk, DiskError, File, is_out_of_descriptors
 from strandline_protocol.batch import (
     ATTRIBUTES_OFFSET,
     CONTROL_FLAG,
@@ -105,16 +108,9 @@ from strandline_protocol.file_range import FileRange
 from strandline_protocol.scanner import BatchScanner
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from strandline_broker.log.config import LogConfig
     from strandline_broker.log.disk.spares import Spares
     from strandline_broker.log.integrity.damage import DamagedRange
-    from strandline_broker.log.producers import ProducerEntry, ReplayGap, Verification
-    from strandline_broker.log.state.boundaries import LogTier
     from strandline_broker.log.state.epochs import LeaderEpochs
-    from strandline_broker.log.state.transactions import AbortedTransaction
-    from strandline_broker.seams.disk import Disk, File
 
 logger = logging.getLogger(__name__)
 _SMALL_CACHE_FILES: Final = 16

@@ -82,6 +82,8 @@ from strandline_protocol.batch import (
     NO_SEQUENCE,
     NO_TIMESTAMP,
     TRANSACTIONAL_FLAG,
+    BatchHeader,
+    HeaderFields,
     crc_ok,
     iter_records,
     read_end_txn_marker,
@@ -90,7 +92,6 @@ from strandline_protocol.errors import DecodeError, ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from strandline_broker.log.segments.segment import Segment
-    from strandline_protocol.batch import BatchHeader, HeaderFields
 
 logger = logging.getLogger(__name__)
 BATCHES_KEPT: Final = 5

@@ -49,8 +49,8 @@ from itertools import groupby, pairwise
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.log.config import LONG_MAX
-from strandline_broker.log.disk.files import ClosedFile
+from strandline_broker.log.config import LONG_MAX, LogConfig
+from strandline_broker.log.disk.files import ClosedFile, FileCache
 from strandline_broker.log.integrity.damage import DamagedRange, Expected, flipped_batch, scan_segment
 from strandline_broker.log.names import (
     CLEANED_SUFFIX,
@@ -71,21 +71,17 @@ from strandline_broker.log.segments.segment import MAX_RELATIVE_OFFSET, Segment
 from strandline_broker.log.state.abort_counts import first_incomplete
 from strandline_broker.log.state.epoch_check import is_contradicted
 from strandline_broker.log.state.epochs import LeaderEpochs
-from strandline_broker.log.state.evidence import decide, read_evidence
+from strandline_broker.log.state.evidence import Decision, Evidence, LastRun, decide, read_evidence
 from strandline_broker.log.state.small_files import ABORT_COUNTS, EPOCHS, FileState
-from strandline_protocol.batch import HEADER_SIZE, read_header
+from strandline_protocol.batch import HEADER_SIZE, BatchHeader, read_header
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from strandline_broker.log.config import LogConfig
     from strandline_broker.log.disk.changes import FileChanges
-    from strandline_broker.log.disk.files import FileCache
-    from strandline_broker.log.state.evidence import Decision, Evidence, LastRun
     from strandline_broker.log.state.producer_history import ProducerHistory
     from strandline_broker.log.state.transactions import AbortedTransaction
     from strandline_broker.seams.disk import Disk, File
-    from strandline_protocol.batch import BatchHeader
 
 logger = logging.getLogger(__name__)
 _COPY_BYTES = 1 << 20

@@ -39,7 +39,7 @@ from strandline_broker.log.compaction.cleaner import CleanerMetrics
 from strandline_broker.monitoring.group_losses import expired_in_share_groups
 from strandline_broker.monitoring.problem_report import count_errors, count_problems
 from strandline_broker.monitoring.reports import TopicTier
-from strandline_broker.net.metrics import DURATION_BOUNDS_S, Durations
+from strandline_broker.net.metrics import DURATION_BOUNDS_S, Durations, NetMetrics
 from strandline_broker.problems import Tier
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.share.partition import AcknowledgeType, DeliveryCounters
@@ -55,7 +55,6 @@ if TYPE_CHECKING:
     from strandline_broker.backup.keeper import BucketKeeper
     from strandline_broker.backup.writer.tail_schedule import TailReport
     from strandline_broker.monitoring.group_lag import Lags
-    from strandline_broker.net.metrics import NetMetrics
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.disk import Inodes
     from strandline_broker.server.broker import Broker

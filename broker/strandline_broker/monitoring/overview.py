@@ -46,6 +46,9 @@ from strandline_cluster.model import (
     REBALANCE,
     TOPIC,
     BrokerLease,
+    Endpoint,
+    Object,
+    PartitionState,
     Rebalance,
     RebalanceMode,
     http_endpoint,
@@ -64,7 +67,6 @@ if TYPE_CHECKING:
     from strandline_broker.monitoring.reports import RateSampler
     from strandline_broker.replica.partition import Partition
     from strandline_broker.server.broker import Broker
-    from strandline_cluster.model import Endpoint, Object, PartitionState
 
 logger = logging.getLogger(__name__)
 

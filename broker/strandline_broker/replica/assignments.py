@@ -18,14 +18,13 @@ import operator
 from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_cluster.model import CLUSTER_STATE
+from strandline_cluster.model import CLUSTER_STATE, PartitionState
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
 
     from strandline_broker.problems import PartitionId
     from strandline_broker.replica.former_copies import FormerCopies
-    from strandline_cluster.model import PartitionState
     from strandline_cluster.views.cache import TopicView
     from strandline_cluster.views.view import ClusterView
 

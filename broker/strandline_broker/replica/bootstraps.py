@@ -18,12 +18,11 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING
 
-from strandline_broker.replica.remote import RemoteError, RemoteUnavailable
+from strandline_broker.replica.remote import RemoteError, RemoteUnavailable, TierBootstrap, TrailerState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
 
-    from strandline_broker.replica.remote import TierBootstrap, TrailerState
     from strandline_protocol.fetch_tags import TierUpdate
 
 logger = logging.getLogger(__name__)

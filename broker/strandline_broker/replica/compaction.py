@@ -36,13 +36,12 @@ from typing import TYPE_CHECKING, Final
 
 from strandline_broker.log.compaction.cleaner import NO_REMOVAL_LIMIT, RemovalLimit
 from strandline_broker.log.state.transactions import ALL_SETTLED
-from strandline_broker.replica.leadership import CatchUp
+from strandline_broker.replica.leadership import CatchUp, Leadership
 from strandline_protocol.batch import build_batch
 from strandline_protocol.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from strandline_broker.log.log import Log
-    from strandline_broker.replica.leadership import Leadership
     from strandline_protocol.fetch_tags import CompactionOffsets, TierUpdate
 
 logger = logging.getLogger(__name__)

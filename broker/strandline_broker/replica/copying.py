@@ -28,13 +28,12 @@ from math import sqrt
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.net.metrics import DURATION_BOUNDS_S
-from strandline_broker.replica.throttle import TokenBucket
+from strandline_broker.replica.throttle import ReplicationThrottle, TokenBucket
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from strandline_broker.replica.partition import Partition
-    from strandline_broker.replica.throttle import ReplicationThrottle
     from strandline_cluster.model import PartitionState
 
 UPDATE_INTERVAL_S: Final = 1.0

@@ -42,13 +42,13 @@ from strandline_broker.net.deadline import Deadline
 from strandline_broker.net.peers import PeerCompressionError, PeerConnection, PeerError, Peers
 from strandline_broker.replica.bootstraps import Bootstraps
 from strandline_broker.replica.compaction import has_unverifiable_gaps, learn_compaction, missed_removal
-from strandline_broker.replica.follower_session import FollowerSession
-from strandline_broker.replica.remote import TrailerState
+from strandline_broker.replica.follower_session import FetchKey, FollowerSession
+from strandline_broker.replica.remote import TierBootstrap, TrailerState
 from strandline_cluster.network.backoff import Backoff
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.batch import HEADER_SIZE, read_header
 from strandline_protocol.errors import DecodeError, ErrorCode, KafkaError
-from strandline_protocol.fetch_client import decode_fetch_response, encode_fetch_request
+from strandline_protocol.fetch_client import FetchedPartition, decode_fetch_response, encode_fetch_request
 
 if TYPE_CHECKING:
     import random
@@ -58,14 +58,11 @@ if TYPE_CHECKING:
     from strandline_broker.replica.compression import CompressionOffers
     from strandline_broker.replica.copy_room import CopyRoom
     from strandline_broker.replica.copying import CopyLimit
-    from strandline_broker.replica.follower_session import FetchKey
     from strandline_broker.replica.partition import Partition
-    from strandline_broker.replica.remote import TierBootstrap
     from strandline_broker.seams.clock import Clock
     from strandline_cluster.model import ReplicaRef
     from strandline_cluster.views.view import ClusterView
     from strandline_protocol.fetch import FetchPartition
-    from strandline_protocol.fetch_client import FetchedPartition
     from strandline_protocol.fetch_tags import TierUpdate
 
 logger = logging.getLogger(__name__)

@@ -32,7 +32,7 @@ from uuid import UUID
 import orjson
 
 from strandline_broker.log.state.checksums import verified, with_checksum
-from strandline_cluster.model import MALFORMED, NO_LEADER
+from strandline_cluster.model import MALFORMED, NO_LEADER, PartitionState, ReplicaRef
 from strandline_cluster.partitions.transitions import is_reassigning
 
 if TYPE_CHECKING:
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.problems import PartitionId
     from strandline_broker.seams.disk import Disk
-    from strandline_cluster.model import PartitionState, ReplicaRef
 
 logger = logging.getLogger(__name__)
 GIVEN_UP_FILE: Final = "given-up.json"

@@ -28,7 +28,7 @@ import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
-from strandline_broker.problems import Kind
+from strandline_broker.problems import Kind, Problems
 from strandline_cluster.lifecycle.recovery import is_accepted
 from strandline_cluster.model import ANNOTATION_ACCEPT
 
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.integrity.damage import DamagedRange
     from strandline_broker.log.log import Log
-    from strandline_broker.problems import Problems
     from strandline_broker.replica.partition import Partition
     from strandline_cluster.views.view import ClusterView
 

@@ -19,8 +19,8 @@ import struct
 from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from strandline_broker.log.integrity.damage import MAX_BATCH_BYTES
-from strandline_broker.net.peers import PeerError
+from strandline_broker.log.integrity.damage import MAX_BATCH_BYTES, DamagedRange
+from strandline_broker.net.peers import PeerConnection, PeerError
 from strandline_broker.replica.fetcher import FETCH_VERSION
 from strandline_broker.replica.remote import NotRemote, RemoteCorrupt, RemoteError
 from strandline_protocol.apis import ApiKey
@@ -29,22 +29,19 @@ from strandline_protocol.batch import (
     HEADER_SIZE,
     LOG_OVERHEAD,
     MAGIC,
+    BatchHeader,
     crc_ok,
     iter_batches,
     read_header,
 )
 from strandline_protocol.errors import DecodeError, ErrorCode
-from strandline_protocol.fetch_client import decode_fetch_response, encode_fetch_request
+from strandline_protocol.fetch_client import FetchedPartition, decode_fetch_response, encode_fetch_request
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from strandline_broker.log.integrity.damage import DamagedRange
     from strandline_broker.log.log import Log
-    from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.partition import Partition
-    from strandline_protocol.batch import BatchHeader
-    from strandline_protocol.fetch_client import FetchedPartition
 
 logger = logging.getLogger(__name__)
 

@@ -36,10 +36,18 @@ import orjson
 from strandline_broker.log.state.checksums import verified, with_checksum
 from strandline_broker.problems import PartitionId
 from strandline_broker.seams.waiting import wait_for_event_until
-from strandline_cluster.model import MALFORMED, PARTITION_SET, BrokerPhase, PartitionState
+from strandline_cluster.model import (
+    MALFORMED,
+    PARTITION_SET,
+    BrokerIdentity,
+    BrokerPhase,
+    PartitionSet,
+    PartitionState,
+)
 from strandline_cluster.network.backoff import Backoff
 from strandline_cluster.partitions.demotions import with_demotion
 from strandline_cluster.partitions.transitions import (
+    Live,
     depose,
     effective_min_isr,
     grow_isr,
@@ -52,7 +60,7 @@ from strandline_cluster.partitions.transitions import (
     supersede_writes,
 )
 from strandline_cluster.stores.patches import patch_partitions
-from strandline_cluster.stores.store import Conflict, Invalid, NotFound, StoreError, Unavailable
+from strandline_cluster.stores.store import ClusterStore, Conflict, Invalid, NotFound, StoreError, Unavailable
 
 if TYPE_CHECKING:
     import random
@@ -62,9 +70,6 @@ if TYPE_CHECKING:
     from strandline_broker.replica.old_logs import OldLogs
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
-    from strandline_cluster.model import BrokerIdentity, PartitionSet
-    from strandline_cluster.partitions.transitions import Live
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.cache import ClusterCache
     from strandline_cluster.views.view import ClusterView
 

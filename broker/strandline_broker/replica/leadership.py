@@ -39,6 +39,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_cluster.partitions.transitions import (
     FollowerProgress,
+    Live,
     high_watermark_replicas,
     is_kept_out,
     may_advance_high_watermark,
@@ -49,7 +50,6 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
     from strandline_cluster.model import PartitionState, ReplicaRef
-    from strandline_cluster.partitions.transitions import Live
 
 MAX_ATTEMPTS: Final = 8
 """Maximum number of ISR changes with an unknown outcome for one partition."""

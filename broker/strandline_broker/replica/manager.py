@@ -30,10 +30,15 @@ from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
 from strandline_broker.log.directory.startup import AssignedLog
-from strandline_broker.log.log import DamageWatcher
+from strandline_broker.log.log import DamageWatcher, Log
 from strandline_broker.membership.leaving import is_retired, retirement_round
-from strandline_broker.problems import Tier
-from strandline_broker.replica.assignments import Assignments, newest_state
+from strandline_broker.problems import PartitionId, Problems, Tier
+from strandline_broker.replica.assignments import (
+    AssignedPartition,
+    Assignments,
+    TopicAssignment,
+    newest_state,
+)
 from strandline_broker.replica.compaction import prepare_follower_reset
 from strandline_broker.replica.old_logs import LogPosition, OldLogs, Truncation, judge_truncation
 from strandline_broker.replica.opening import LogOpener, OpenResult, UnopenedLogs, next_group, sort_by_urgency
@@ -43,7 +48,7 @@ from strandline_broker.replica.purging import ReplicaPurger
 from strandline_broker.replica.roles import Role, RoleFacts, choose_role, is_expected_to_lead
 from strandline_broker.replica.table import PartitionTable
 from strandline_broker.replica.write_waits import WriteWaits
-from strandline_cluster.model import ReplicaRef
+from strandline_cluster.model import PartitionState, ReplicaRef
 from strandline_cluster.partitions.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
 from strandline_cluster.partitions.transitions import effective_min_isr
 from strandline_protocol.errors import ErrorCode, KafkaError
@@ -52,14 +57,10 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 
     from strandline_broker.log.config import LogConfig
-    from strandline_broker.log.log import Log
     from strandline_broker.log.manager import LogManager
-    from strandline_broker.problems import PartitionId, Problems
-    from strandline_broker.replica.assignments import AssignedPartition, TopicAssignment
     from strandline_broker.replica.fetcher import Fetchers
     from strandline_broker.replica.former_copies import FormerCopies
     from strandline_broker.seams.clock import Clock
-    from strandline_cluster.model import PartitionState
     from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.cache import ClusterCache, TopicView
     from strandline_cluster.views.view import ClusterView

@@ -34,14 +34,19 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_cluster.partitions.transitions import disqualify, is_eligible, shrink_isr, yield_leadership
+from strandline_cluster.partitions.transitions import (
+    Live,
+    disqualify,
+    is_eligible,
+    shrink_isr,
+    yield_leadership,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.problems import PartitionId
     from strandline_cluster.model import PartitionState, ReplicaRef
-    from strandline_cluster.partitions.transitions import Live
 
 
 class LogPosition(NamedTuple):

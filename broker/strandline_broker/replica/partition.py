@@ -51,7 +51,7 @@ from strandline_broker.replica.compaction import reset_followers_if_incomplete
 from strandline_broker.replica.leadership import Leadership
 from strandline_broker.replica.log_start_requests import LogStartRequests
 from strandline_broker.replica.misses import Misses
-from strandline_broker.replica.remote import OffsetAt
+from strandline_broker.replica.remote import OffsetAt, TrailerState
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.replica.write_waits import WriteWaits
 from strandline_broker.seams.clock import SystemClock
@@ -67,7 +67,6 @@ if TYPE_CHECKING:
     from strandline_broker.log.log import Log
     from strandline_broker.log.producers import ProducerEntry, Verification
     from strandline_broker.replica.probe import PartitionProbe
-    from strandline_broker.replica.remote import TrailerState
     from strandline_cluster.model import PartitionState, ReplicaRef
     from strandline_protocol.file_range import FileRange
 

@@ -18,12 +18,11 @@ import logging
 from typing import TYPE_CHECKING
 
 from strandline_broker.replica import uncoordinated
-from strandline_broker.replica.partition import Alignment
+from strandline_broker.replica.partition import Alignment, Partition
 from strandline_broker.replica.remote import RemoteError
 from strandline_protocol.errors import KafkaError
 
 if TYPE_CHECKING:
-    from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
 
 logger = logging.getLogger(__name__)

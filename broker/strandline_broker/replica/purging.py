@@ -22,9 +22,9 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from strandline_broker.replica.former_copies import may_delete
-from strandline_cluster.model import MALFORMED, PARTITION_SET, PartitionSet, format_partitions
-from strandline_cluster.stores.store import NotFound, StoreError
+from strandline_broker.replica.former_copies import FormerCopies, may_delete
+from strandline_cluster.model import MALFORMED, PARTITION_SET, PartitionSet, PartitionState, format_partitions
+from strandline_cluster.stores.store import ClusterStore, NotFound, StoreError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
@@ -33,9 +33,6 @@ if TYPE_CHECKING:
     from strandline_broker.log.directory.catalog import LogRecord
     from strandline_broker.log.manager import LogManager
     from strandline_broker.problems import PartitionId
-    from strandline_broker.replica.former_copies import FormerCopies
-    from strandline_cluster.model import PartitionState
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

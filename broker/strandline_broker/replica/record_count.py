@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.log.disk.cold_reads import ColdRead
 from strandline_broker.log.segments.scan import CorruptBatch
-from strandline_broker.replica.remote import RemoteError
-from strandline_protocol.batch import iter_batches
+from strandline_broker.replica.remote import RemoteError, RemoteLog
+from strandline_protocol.batch import BatchHeader, iter_batches
 from strandline_protocol.errors import DecodeError, ErrorCode, KafkaError
 
 if TYPE_CHECKING:
@@ -23,9 +23,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.log import Log
     from strandline_broker.log.state.transactions import AbortedTransaction
-    from strandline_broker.replica.remote import RemoteLog
     from strandline_broker.replica.tier import PartitionTier
-    from strandline_protocol.batch import BatchHeader
 
 _SHARED_BATCH_BUDGET: Final = 20_000
 """The number of batch headers that the counts for one request or one lag measurement share. See `batch_limit`."""

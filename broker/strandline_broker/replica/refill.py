@@ -31,8 +31,8 @@ from strandline_broker.log.disk.files import FileCache
 from strandline_broker.log.names import CLEANED_SUFFIX
 from strandline_broker.log.segments.scan import iter_verified
 from strandline_broker.log.segments.segment import Segment
-from strandline_broker.replica.good_copies import Missing
-from strandline_broker.replica.remote import RemoteCorrupt, RemoteUnavailable
+from strandline_broker.replica.good_copies import Missing, Source
+from strandline_broker.replica.remote import RemoteCorrupt, RemoteLog, RemoteUnavailable
 from strandline_broker.seams.disk import DiskError
 from strandline_broker.seams.threads import sharing_gil
 from strandline_protocol.batch import TRANSACTIONAL_FLAG, build_batch, read_header
@@ -43,8 +43,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.log import Log
     from strandline_broker.log.state.transactions import AbortedTransaction
-    from strandline_broker.replica.good_copies import Source
-    from strandline_broker.replica.remote import RemoteLog
     from strandline_protocol.file_range import ReadableFile
 
 

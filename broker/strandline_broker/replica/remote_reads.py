@@ -29,14 +29,20 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from strandline_broker.limits import RateLimitedLog
-from strandline_broker.replica.remote import NotRemote, RemoteCorrupt, RemoteError, RemoteGone, RemoteLost
+from strandline_broker.replica.remote import (
+    NotRemote,
+    RemoteCorrupt,
+    RemoteError,
+    RemoteGone,
+    RemoteLog,
+    RemoteLost,
+)
 from strandline_protocol.batch import iter_batches
 from strandline_protocol.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from strandline_broker.log.state.transactions import AbortedTransaction
     from strandline_broker.replica.partition import Partition
-    from strandline_broker.replica.remote import RemoteLog
     from strandline_broker.seams.clock import Clock
 
 logger = logging.getLogger(__name__)

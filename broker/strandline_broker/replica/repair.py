@@ -37,12 +37,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
 from strandline_broker.log.housekeeping.retention import offload_through
-from strandline_broker.log.integrity.damage import MAX_BATCH_BYTES
+from strandline_broker.log.integrity.damage import MAX_BATCH_BYTES, DamagedRange
 from strandline_broker.log.integrity.verify import verify_range, verify_segment
-from strandline_broker.log.log import DamageWatcher
+from strandline_broker.log.log import DamageWatcher, Log
 from strandline_broker.log.segments.scan import CorruptBatch
 from strandline_broker.log.state.transactions import ALL_SETTLED
-from strandline_broker.problems import Kind, Tier
+from strandline_broker.problems import Kind, PartitionId, Problems, Tier
 from strandline_broker.replica.gap_wait import GapWaits, describe_wait
 from strandline_broker.replica.good_copies import (
     BUCKET,
@@ -57,10 +57,10 @@ from strandline_broker.replica.refill import Refill
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteError
 from strandline_broker.replica.repeated_reads import RepeatedReads
 from strandline_broker.seams.waiting import wait_for_event_until
-from strandline_cluster.model import PARTITION_SET
+from strandline_cluster.model import PARTITION_SET, PartitionSet, PartitionState
 from strandline_cluster.partitions.transitions import disqualify
 from strandline_cluster.stores.patches import patch_partitions
-from strandline_cluster.stores.store import StoreError
+from strandline_cluster.stores.store import ClusterStore, StoreError
 from strandline_protocol.batch import iter_batches
 from strandline_protocol.errors import KafkaError
 
@@ -68,15 +68,10 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from concurrent.futures import Executor
 
-    from strandline_broker.log.integrity.damage import DamagedRange
-    from strandline_broker.log.log import Log
     from strandline_broker.log.segments.segment import Segment
     from strandline_broker.net.peers import PeerConnection
-    from strandline_broker.problems import PartitionId, Problems
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
-    from strandline_cluster.model import PartitionSet, PartitionState
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.log.config import LONG_MAX
 from strandline_protocol.errors import ErrorCode, KafkaError
-from strandline_protocol.fetch_tags import TierUpdate
+from strandline_protocol.fetch_tags import DeletionGuard, TierStart, TierUpdate
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from strandline_broker.replica.probe import TierProbe
     from strandline_broker.replica.remote import RemoteLog
     from strandline_cluster.model import PartitionState
-    from strandline_protocol.fetch_tags import DeletionGuard, TierStart
 
 
 class Renewal(NamedTuple):

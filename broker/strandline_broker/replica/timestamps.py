@@ -6,14 +6,13 @@ the bucket, because local retention deletes uploaded segments. Each lookup order
 
 from typing import TYPE_CHECKING, Protocol
 
-from strandline_broker.replica.remote import OffsetAt, RemoteError
+from strandline_broker.replica.remote import OffsetAt, RemoteError, RemoteLog
 from strandline_protocol.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from strandline_broker.log.log import Log
-    from strandline_broker.replica.remote import RemoteLog
     from strandline_broker.replica.tier import PartitionTier
 
 

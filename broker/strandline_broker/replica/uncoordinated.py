@@ -17,14 +17,13 @@ The functions that write a marker raise KafkaError(KAFKA_STORAGE_ERROR).
 import logging
 from typing import TYPE_CHECKING
 
-from strandline_broker.replica.partition import Marker
+from strandline_broker.replica.partition import Marker, Partition
 from strandline_protocol.append_mirrored import MIRRORED_PRODUCER_BIT
 
 if TYPE_CHECKING:
     from collections.abc import Container
 
     from strandline_broker.log.producers import ProducerEntry
-    from strandline_broker.replica.partition import Partition
 
 logger = logging.getLogger(__name__)
 

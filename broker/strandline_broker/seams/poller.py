@@ -1,12 +1,10 @@
 """Polls an epoll instance directly, which saves translating each event into the objects of the `selectors` module."""
 
 import os
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from strandline_broker.seams import system
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 # Only Linux's `select` module defines these.
 EPOLLIN: Final = 1

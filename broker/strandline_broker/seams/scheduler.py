@@ -8,18 +8,14 @@ import asyncio
 import os
 import sys
 from collections import deque
+from collections.abc import Callable
 from contextvars import Context, copy_context
 from heapq import heapify, heappop, heappush
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from strandline_broker.seams.poller import EPOLLIN
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from strandline_broker.seams.poller import Poller
+from strandline_broker.seams.poller import EPOLLIN, Poller
 
 _WAKEUP: Final = (1).to_bytes(8, sys.byteorder)
 """What a thread writes to the eventfd to wake the loop. An eventfd accepts only 8-byte integers."""

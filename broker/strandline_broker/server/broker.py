@@ -34,7 +34,7 @@ from strandline_broker.audit import AuditLog
 from strandline_broker.authentication.inter_broker import InterBroker, open_inter_broker
 from strandline_broker.clients.history import Role
 from strandline_broker.clients.recorder import FOLD_INTERVAL_S, ClientRecorder
-from strandline_broker.config.broker import INT_MAX
+from strandline_broker.config.broker import INT_MAX, BrokerConfig
 from strandline_broker.coordinator import groups
 from strandline_broker.coordinator.orphans import ORPHAN_CHECK_INTERVAL_S
 from strandline_broker.coordinator.producer_ids import producer_ids
@@ -45,7 +45,7 @@ from strandline_broker.replica.copying import UPDATE_INTERVAL_S
 from strandline_broker.replica.purging import CONFIRMATION_INTERVAL_S
 from strandline_broker.replica.transaction_watch import WATCH_INTERVAL_S, TransactionWatch
 from strandline_broker.rollback.participant import Participant
-from strandline_broker.seams.disk import is_out_of_space
+from strandline_broker.seams.disk import Disk, is_out_of_space
 from strandline_broker.seams.loop_time import LoopTime
 from strandline_broker.seams.usage import Usage
 from strandline_broker.server import log_dirs
@@ -94,7 +94,6 @@ if TYPE_CHECKING:
     from strandline_broker.api.share_delivery.service import ShareDelivery
     from strandline_broker.backup.cut_service import CutService
     from strandline_broker.backup.keeper import BucketKeeper
-    from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.groups import GroupCoordinator
     from strandline_broker.coordinator.share import ShareCoordinator
     from strandline_broker.coordinator.transaction_gate import CoordinatorGate
@@ -106,7 +105,6 @@ if TYPE_CHECKING:
     from strandline_broker.problems import PartitionId
     from strandline_broker.replica.partition import Marker, Partition
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.seams.disk import Disk
     from strandline_broker.seams.network import Network
     from strandline_broker.seams.threads import Threads
     from strandline_broker.share.failures import ExpiredLocks, FailedRecords

@@ -20,14 +20,14 @@ from uuid import UUID
 from strandline_broker.coordinator.broker_link import BrokerLink
 from strandline_broker.coordinator.offset_queries import request_body
 from strandline_broker.log.housekeeping.sealing import measure_log
-from strandline_broker.net.peers import PeerError
-from strandline_broker.problems import Kind
-from strandline_broker.replica.copy_room import CopyRoom, Room, Urgency
+from strandline_broker.net.peers import PeerConnection, PeerError
+from strandline_broker.problems import Kind, PartitionId, Problems
+from strandline_broker.replica.copy_room import Copy, CopyRoom, Room, Urgency
 from strandline_broker.replica.copy_sizes import COPY_SIZE, bytes_from
 from strandline_broker.replica.disk_pressure import NEVER
 from strandline_broker.replica.replacements import Replacements
 from strandline_broker.seams.waiting import wait_for_event
-from strandline_cluster.model import NO_LEADER
+from strandline_cluster.model import NO_LEADER, PartitionState, ReplicaRef
 from strandline_cluster.partitions.transitions import effective_min_isr
 from strandline_cluster.validation.quantity import size
 from strandline_protocol.apis import ApiKey
@@ -38,13 +38,9 @@ if TYPE_CHECKING:
 
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.manager import LogManager
-    from strandline_broker.net.peers import PeerConnection
-    from strandline_broker.problems import PartitionId, Problems
-    from strandline_broker.replica.copy_room import Copy
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
-    from strandline_cluster.model import PartitionState, ReplicaRef
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

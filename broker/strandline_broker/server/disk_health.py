@@ -27,13 +27,12 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.limits import RateLimitedLog
-from strandline_broker.seams.disk import OUT_OF_SPACE_ERRNOS, is_out_of_descriptors, is_out_of_space
+from strandline_broker.seams.disk import OUT_OF_SPACE_ERRNOS, Disk, is_out_of_descriptors, is_out_of_space
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.seams.disk import Disk
 
 logger = logging.getLogger(__name__)
 

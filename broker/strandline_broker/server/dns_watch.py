@@ -12,11 +12,10 @@ import socket
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.api.outcomes import REPORT_AFTER_S
-from strandline_broker.problems import Kind
+from strandline_broker.problems import Kind, Problems
 from strandline_cluster.reports.wording import first_names
 
 if TYPE_CHECKING:
-    from strandline_broker.problems import Problems
     from strandline_cluster.network.name_lookups import NameLookups
 
 CHECK_INTERVAL_S: Final = 10.0

@@ -23,20 +23,18 @@ from strandline_broker.log.names import (
 )
 from strandline_broker.log.producers import snapshot_path
 from strandline_broker.log.state.snapshot_files import expendable_snapshots
-from strandline_broker.problems import Kind
+from strandline_broker.problems import Kind, Problems
 from strandline_broker.replica.disk_pressure import HYSTERESIS
 from strandline_broker.server.disk_health import RESERVE_FILE
-from strandline_broker.server.disk_space import CHECK_INTERVAL_S, ROOM_INTERVAL_S, Growth
+from strandline_broker.server.disk_space import CHECK_INTERVAL_S, ROOM_INTERVAL_S, DiskSpace, Growth
 from strandline_broker.tasks import in_groups
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from strandline_broker.log.manager import LogManager
-    from strandline_broker.problems import Problems
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk, Inodes
-    from strandline_broker.server.disk_space import DiskSpace
 
 logger = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 from strandline_broker.log.journal.layout import MIN_RING_BYTES, ring_name
-from strandline_broker.problems import Kind, Lasting
+from strandline_broker.problems import Kind, Lasting, Problems
 
 if TYPE_CHECKING:
     import random
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from strandline_broker.log.journal.ring import Ring
     from strandline_broker.log.journal.tokens import Journal
     from strandline_broker.log.manager import LogManager
-    from strandline_broker.problems import Problems
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
     from strandline_broker.server.disk_health import DiskHealthWatch

@@ -15,14 +15,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.api.outcomes import MIN_FAILED_CHECKS, PRODUCE_QUIET_S, REPORT_AFTER_S
-from strandline_broker.net.peers import PeerError
-from strandline_broker.problems import Kind
+from strandline_broker.net.peers import PeerConnection, PeerError
+from strandline_broker.problems import Kind, Problems
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from strandline_broker.net.peers import PeerConnection
-    from strandline_broker.problems import Problems
     from strandline_broker.seams.clock import Clock
     from strandline_cluster.views.view import ClusterView
 

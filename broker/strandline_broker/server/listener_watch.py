@@ -12,19 +12,16 @@ A client that cannot connect sends no request, so the counts of error responses 
 See docs/design/control-loop.md#status-from-outcomes.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.api.outcomes import REPORT_AFTER_S
 from strandline_broker.net.close_causes import CLOSE_CAUSES, ListenerOutcomes, ListenerReason, Stage
-from strandline_broker.problems import Kind
+from strandline_broker.problems import Kind, Problems
 from strandline_broker.server.streaks import Streaks
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from strandline_broker.authentication.sasl import Outage
-    from strandline_broker.problems import Problems
 
 QUIET_S: Final = 15.0
 """Longer than the longest pause between two connection attempts of librdkafka, which is 10 s."""

@@ -14,13 +14,12 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.rollback.reads import read_leases
 from strandline_cluster.formats import MIN_RELEASE
 from strandline_cluster.reports.wording import name_brokers
-from strandline_cluster.stores.store import Unavailable
+from strandline_cluster.stores.store import ClusterStore, Unavailable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from strandline_cluster.model import BrokerLease
-    from strandline_cluster.stores.store import ClusterStore
 
 logger = logging.getLogger(__name__)
 

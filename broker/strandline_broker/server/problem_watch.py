@@ -17,7 +17,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.api.outcomes import CHECK_INTERVAL_S, REPORT_AFTER_S, Failures, OutcomeWatch
-from strandline_broker.problems import Kind
+from strandline_broker.problems import Kind, PartitionId, Problems
 from strandline_broker.server.listener_watch import ListenerWatch
 from strandline_broker.server.response_watch import ResponseWatch
 from strandline_cluster.partitions.internal_topics import INTERNAL_TOPICS
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from strandline_broker.api.handlers.produce import ProduceHandler
     from strandline_broker.authentication.sasl import Outage
     from strandline_broker.net.server import Server
-    from strandline_broker.problems import PartitionId, Problems
     from strandline_broker.replica.fetcher import Fetchers
     from strandline_broker.replica.table import PartitionTable
     from strandline_broker.seams.clock import Clock

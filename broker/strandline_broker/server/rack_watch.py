@@ -2,12 +2,11 @@
 
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.problems import Kind
+from strandline_broker.problems import Kind, Problems
 from strandline_cluster.reports.wording import first_names
 from strandline_cluster.settings.rack_subnets import NO_RACK, parse_rack_subnets
 
 if TYPE_CHECKING:
-    from strandline_broker.problems import Problems
     from strandline_cluster.views.view import ClusterView
 
 CHECK_INTERVAL_S: Final = 10.0

@@ -28,7 +28,7 @@ from strandline_cluster.model import (
     Endpoint,
     format_partitions,
 )
-from strandline_cluster.stores.store import Unavailable
+from strandline_cluster.stores.store import ClusterStore, Unavailable
 
 if TYPE_CHECKING:
     import random
@@ -41,7 +41,6 @@ if TYPE_CHECKING:
     from strandline_broker.server.endpoints import Advertised
     from strandline_broker.server.volume import Volume
     from strandline_cluster.model.slow_peers import SlowPeer
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

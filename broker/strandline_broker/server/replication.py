@@ -31,11 +31,11 @@ from strandline_broker.replica.fetcher import Fetchers, FetchSettings
 from strandline_broker.replica.former_copies import FormerCopies
 from strandline_broker.replica.isr_keeper import ATTEMPTS_FILE, IsrKeeper, decode_attempts, live_brokers
 from strandline_broker.replica.manager import ReplicaManager
-from strandline_broker.replica.partition import FlushMode
+from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.replica.throttle import FOLLOWER_REPLICAS, LEADER_REPLICAS, ReplicationThrottle
 from strandline_broker.server.copy_admission import CopyAdmission
 from strandline_broker.server.successor_watch import SuccessorWatch
-from strandline_cluster.model import ReplicaRef
+from strandline_cluster.model import BrokerIdentity, PartitionState, ReplicaRef
 from strandline_cluster.partitions.demotions import demoted_id
 from strandline_cluster.partitions.internal_topics import TRANSACTION_STATE
 from strandline_cluster.partitions.transitions import (
@@ -55,12 +55,10 @@ if TYPE_CHECKING:
     from strandline_broker.net.peers import Peers
     from strandline_broker.problems import PartitionId, Problems
     from strandline_broker.replica.copy_room import CopyRoom
-    from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.remote import TierBootstrap
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
     from strandline_broker.server.volume import Volume
-    from strandline_cluster.model import BrokerIdentity, PartitionState
     from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.cache import ClusterCache
     from strandline_cluster.views.view import ClusterView

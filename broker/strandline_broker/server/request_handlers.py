@@ -10,7 +10,7 @@ from strandline_broker.api.follower_reads import FollowerChoice, FollowerService
 from strandline_broker.api.handlers.fetch import FetchHandler
 from strandline_broker.api.handlers.produce import ProduceHandler
 from strandline_broker.api.held_requests import HeldRequests
-from strandline_broker.config.broker import RACK_AWARE_REPLICA_SELECTOR
+from strandline_broker.config.broker import RACK_AWARE_REPLICA_SELECTOR, BrokerConfig
 from strandline_broker.net.zones import Zones
 from strandline_cluster.views.view import ClusterView
 
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.api.context import TransactionGate
     from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
-    from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.replica.disk_pressure import DiskPressure
     from strandline_broker.replica.fetcher import Fetchers
     from strandline_broker.replica.manager import ReplicaManager

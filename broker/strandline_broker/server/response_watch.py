@@ -11,14 +11,12 @@ requests, whose failures are known only by API and error code.
 from collections.abc import Hashable
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.api.error_causes import Blame, cause_of
-from strandline_broker.problems import Kind
+from strandline_broker.api.error_causes import Blame, ErrorCounts, cause_of
+from strandline_broker.problems import Kind, Problems
 from strandline_broker.server.streaks import Streaks
 from strandline_protocol.apis import ApiKey
 
 if TYPE_CHECKING:
-    from strandline_broker.api.error_causes import ErrorCounts
-    from strandline_broker.problems import Problems
     from strandline_protocol.errors import ErrorCode
 
 QUIET_S: Final = 7.0

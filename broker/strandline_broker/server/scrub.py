@@ -26,21 +26,19 @@ from strandline_broker.log.state.checksums import (
     verified,
     with_checksum,
 )
-from strandline_broker.problems import Kind, Tier
+from strandline_broker.problems import Kind, Problems, Tier
 from strandline_broker.replica.former_copies import GIVEN_UP_FILE
 from strandline_broker.replica.isr_keeper import ATTEMPTS_FILE
-from strandline_broker.server.volume import META_FILE
+from strandline_broker.server.volume import META_FILE, Volume
 from strandline_protocol.errors import KafkaError
 
 if TYPE_CHECKING:
     import random
 
     from strandline_broker.log.manager import LogManager
-    from strandline_broker.problems import Problems
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.table import PartitionTable
     from strandline_broker.seams.disk import Disk
-    from strandline_broker.server.volume import Volume
     from strandline_broker.tasks import DiskThreads
 
 logger = logging.getLogger(__name__)

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.problems import Kind
 from strandline_broker.server.disk_deadline import DiskDeadline, most_brokers_unwritable
-from strandline_broker.server.disk_health import TIMED_TRIAL_FILE, write_trial
+from strandline_broker.server.disk_health import TIMED_TRIAL_FILE, DiskHealthWatch, write_trial
 
 if TYPE_CHECKING:
     from collections.abc import Hashable
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from strandline_broker.log.manager import LogManager
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.disk import Disk
-    from strandline_broker.server.disk_health import DiskHealthWatch
     from strandline_broker.tasks import DiskThreads
     from strandline_cluster.views.view import ClusterView
 

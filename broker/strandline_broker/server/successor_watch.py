@@ -17,7 +17,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final
 
 from strandline_broker.coordinator.broker_link import BrokerLink
-from strandline_broker.net.peers import PeerError
+from strandline_broker.net.peers import PeerConnection, PeerError
 from strandline_cluster.views.successors import Successor, is_successor
 from strandline_protocol.apis import ApiKey
 
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from strandline_broker.config.broker import BrokerConfig
-    from strandline_broker.net.peers import PeerConnection
     from strandline_broker.problems import PartitionId
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock

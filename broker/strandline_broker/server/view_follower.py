@@ -24,12 +24,11 @@ import dataclasses
 import logging
 from typing import TYPE_CHECKING
 
-from strandline_broker.config.broker import INT_MAX
+from strandline_broker.config.broker import INT_MAX, BrokerConfig
 from strandline_broker.replica.throttle import FOLLOWER_RATE, LEADER_RATE
 from strandline_cluster.settings.broker_config import for_broker
 
 if TYPE_CHECKING:
-    from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.manager import LogManager
     from strandline_broker.net.server import Server
     from strandline_broker.replica.manager import ReplicaManager

@@ -52,7 +52,7 @@ from strandline_broker.server.disk_health import (
 )
 from strandline_broker.server.inodes import free_inodes_for_start
 from strandline_cluster.model import MALFORMED, BrokerLease
-from strandline_cluster.stores.store import Unavailable
+from strandline_cluster.stores.store import ClusterStore, Unavailable
 from strandline_cluster.views.cache import ClusterCache
 from strandline_protocol.errors import IdentityError
 from strandline_tiered.stores.bucket_location import BucketLocation
@@ -65,7 +65,6 @@ if TYPE_CHECKING:
     from strandline_broker.log.manager import LogManager
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

@@ -8,7 +8,7 @@ lookup reads the current cluster state, because an administrator can change a gr
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -19,7 +19,6 @@ from strandline_cluster.settings.group_config import AUTO_OFFSET_RESET, GROUP_CO
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Mapping
 
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.limits import RateLimitedLog

@@ -30,14 +30,14 @@ leader does that for each new share session, which is a member's series of fetch
 import asyncio
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from strandline_broker.problems import Kind
 from strandline_broker.share.lineage import epochs_below
 from strandline_broker.share.partition import Demand, SharePartition
-from strandline_broker.share.state import UNSET
+from strandline_broker.share.state import UNSET, EpochStart, SharePartitionKey, ShareState
 from strandline_broker.share_delivery.batches import PartitionReader
 from strandline_broker.share_delivery.dead_letters import DeadLetterWriter
 from strandline_broker.share_delivery.fresh_configs import MAX_AGE_AT_FAILURE_S, MAX_AGE_AT_START_S
@@ -48,10 +48,7 @@ from strandline_cluster.network.backoff import Backoff
 from strandline_protocol.errors import ErrorCode, KafkaError, quoted
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from strandline_broker.replica.partition import Partition
-    from strandline_broker.share.state import EpochStart, SharePartitionKey, ShareState
     from strandline_broker.share_delivery.environment import Environment
     from strandline_protocol.fetch import Part
     from strandline_protocol.share import AcknowledgementBatch, AcquiredRecords

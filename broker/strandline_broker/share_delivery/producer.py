@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.coordinator.broker_link import BrokerLink
 from strandline_broker.log.batches.inspection import in_thread
 from strandline_broker.log.batches.validate import DeepValidationRequiredError, validate_records
-from strandline_broker.net.peers import PeerError
+from strandline_broker.net.peers import PeerConnection, PeerError
 from strandline_protocol.apis import ApiKey
 from strandline_protocol.errors import ErrorCode, KafkaError
 from strandline_protocol.produce import ProduceResult, new_result
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from uuid import UUID
 
-    from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.disk_pressure import DiskPressure
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.table import PartitionTable

@@ -35,12 +35,12 @@ The archiver delegates to these parts. They own their state, and have no referen
 import asyncio
 import logging
 from dataclasses import replace
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.housekeeping.sealing import MIN_SEAL_BYTES
 from strandline_broker.problems import Kind, Problems
-from strandline_broker.replica.partition import Alignment
+from strandline_broker.replica.partition import Alignment, Partition
 from strandline_broker.replica.remote import RemoteError
 from strandline_broker.replica.tier import Renewal
 from strandline_broker.tiering.aligner import Aligner
@@ -56,13 +56,14 @@ from strandline_broker.tiering.move_check import MoveCheck
 from strandline_broker.tiering.repair import BucketRepair
 from strandline_broker.tiering.replica_start import ReplicaStart
 from strandline_broker.tiering.scrub import BucketScrub
-from strandline_broker.tiering.uploader import compaction_of, stable_sealed_end
+from strandline_broker.tiering.uploader import SegmentUploader, compaction_of, stable_sealed_end
 from strandline_protocol.errors import KafkaError
-from strandline_tiered.formats.epochs import history_of
-from strandline_tiered.formats.keys import ClaimName, ManifestName, SegmentName
-from strandline_tiered.formats.manifest import Entry
+from strandline_tiered.formats.epochs import History, history_of
+from strandline_tiered.formats.keys import ClaimName, ManifestName, PartitionKeys, SegmentName
+from strandline_tiered.formats.manifest import Entry, Manifest
 from strandline_tiered.protocol.machine import (
     ArchiverPhase,
+    ArchiverState,
     Context,
     LocalLog,
     Mismatch,
@@ -73,6 +74,7 @@ from strandline_tiered.protocol.machine import (
 from strandline_tiered.protocol.messages import (
     Damaged,
     Deleted,
+    Effect,
     Event,
     Failed,
     ListAll,
@@ -104,19 +106,11 @@ from strandline_tiered.stores.object_store import ObjectStoreError
 if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Coroutine
-    from typing import Any
 
-    from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket_log import BucketLog, BucketReader
     from strandline_broker.tiering.merging.transfers import MergeTransfers
-    from strandline_broker.tiering.uploader import SegmentUploader
-    from strandline_tiered.formats.epochs import History
-    from strandline_tiered.formats.keys import PartitionKeys
-    from strandline_tiered.formats.manifest import Manifest
     from strandline_tiered.protocol.effects import BucketEffects
-    from strandline_tiered.protocol.machine import ArchiverState
-    from strandline_tiered.protocol.messages import Effect
     from strandline_tiered.reading.losses import Loss
 
 logger = logging.getLogger(__name__)

@@ -5,11 +5,10 @@ damaged objects, a `BucketRepair`, which replaces them, and a `BucketMerger`. Th
 depend on this protocol instead of the class. That avoids an import cycle and shows how much of the archiver they rely on.
 """
 
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
-    from typing import Any
 
     from strandline_broker.problems import Problems
     from strandline_broker.replica.partition import Partition

@@ -6,11 +6,10 @@ A leadership can end during any `await`, and its tasks are cancelled only a litt
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
-    from typing import Any
 
     from strandline_broker.replica.partition import Partition
 

@@ -17,14 +17,13 @@ An object can be large, so the check takes the log in chunks, which may end in t
 
 from typing import TYPE_CHECKING
 
-from strandline_protocol.batch import HEADER_SIZE, MAGIC, crc_ok, read_header
+from strandline_protocol.batch import HEADER_SIZE, MAGIC, BatchHeader, crc_ok, read_header
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.reading.segment_check import WrongIndex
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from strandline_protocol.batch import BatchHeader
     from strandline_tiered.formats.manifest import Entry
     from strandline_tiered.formats.segment_object import Trailer
 

@@ -27,10 +27,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
-from strandline_broker.config.broker import DIRECTORY_PREFIX
+from strandline_broker.config.broker import DIRECTORY_PREFIX, BrokerConfig
 from strandline_broker.log.housekeeping.sealing import exceeds_local_retention
-from strandline_broker.problems import Problems
-from strandline_broker.replica.partition import Alignment
+from strandline_broker.problems import PartitionId, Problems
+from strandline_broker.replica.partition import Alignment, Partition
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteUnavailable
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.tasks import in_groups
@@ -57,8 +57,8 @@ from strandline_tiered.protocol.machine import ArchiverPhase
 from strandline_tiered.protocol.newest_objects import load_newest_offsets
 from strandline_tiered.reading.disk_cache import DiskCache
 from strandline_tiered.stores.bucket_url import is_bucket_url
-from strandline_tiered.stores.counting_store import CountingStore
-from strandline_tiered.stores.object_store import ObjectStoreError
+from strandline_tiered.stores.counting_store import CountingStore, RequestCounts
+from strandline_tiered.stores.object_store import ObjectStore, ObjectStoreError
 from strandline_tiered.stores.open_store import open_bucket
 from strandline_tiered.stores.probe import Capabilities, probe
 
@@ -66,18 +66,13 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Collection, Hashable, Iterator
 
-    from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.log import Log
-    from strandline_broker.problems import PartitionId
-    from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.table import PartitionTable
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
     from strandline_broker.seams.threads import Threads
     from strandline_cluster.views.view import ClusterView
     from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
-    from strandline_tiered.stores.counting_store import RequestCounts
-    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from strandline_broker.log.batches.inspection import first_record, latest_record
 from strandline_broker.log.producers import CorruptSnapshot
 from strandline_broker.log.producers import decode as decode_snapshot
-from strandline_broker.log.state.transactions import decode_aborted
+from strandline_broker.log.state.transactions import AbortedTransaction, decode_aborted
 from strandline_broker.replica.remote import (
     NotRemote,
     OffsetAt,
@@ -38,30 +38,25 @@ from strandline_broker.replica.remote import (
 )
 from strandline_broker.tiering.object_times import ObjectTimes
 from strandline_broker.tiering.page_cache import BucketCache
-from strandline_protocol.batch import HEADER_SIZE, MAGIC, NO_TIMESTAMP, read_header
+from strandline_protocol.batch import HEADER_SIZE, MAGIC, NO_TIMESTAMP, BatchHeader, read_header
 from strandline_protocol.errors import DecodeError
 from strandline_tiered.formats.envelope import FormatError
-from strandline_tiered.formats.manifest import Entry, PageRef, find_in
+from strandline_tiered.formats.manifest import Entry, Manifest, PageRef, find_in
 from strandline_tiered.formats.manifest_format import load_page
 from strandline_tiered.formats.point_cut import OpenTransaction
 from strandline_tiered.formats.point_objects import producer_snapshot
 from strandline_tiered.formats.segment_object import FOOTER_BYTES, Trailer, parse_footer, parse_trailer
-from strandline_tiered.reading.losses import readable_from
+from strandline_tiered.reading.losses import Loss, readable_from
 from strandline_tiered.reading.remote_reader import ReaderConfig, RemoteReader, SegmentRef
 from strandline_tiered.reading.scans import MAX_SCANS
-from strandline_tiered.stores.object_store import NoSuchObject, ObjectStoreError
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, ObjectStoreError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 
-    from strandline_broker.log.state.transactions import AbortedTransaction
-    from strandline_protocol.batch import BatchHeader
     from strandline_tiered.formats.epochs import History
     from strandline_tiered.formats.keys import PartitionKeys
-    from strandline_tiered.formats.manifest import Manifest
     from strandline_tiered.reading.disk_cache import DiskCache
-    from strandline_tiered.reading.losses import Loss
-    from strandline_tiered.stores.object_store import ObjectStore
 
 
 _PAGE_MEMORY_DIVISOR = 16

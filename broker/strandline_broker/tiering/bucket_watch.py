@@ -21,7 +21,7 @@ import logging
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.membership.lease_keeper import LeaseLost
+from strandline_broker.membership.lease_keeper import LeaseKeeper, LeaseLost
 from strandline_broker.problems import Kind
 from strandline_broker.seams.waiting import wait_for_event
 from strandline_broker.tasks import in_groups
@@ -29,16 +29,14 @@ from strandline_cluster.model import BUCKET_READY, MAX_MESSAGE, StorageReport
 from strandline_cluster.validation.quantity import format_time
 from strandline_tiered.protocol.machine import ArchiverPhase
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStoreError, Rejected
-from strandline_tiered.stores.probe import PROBE_PREFIX
+from strandline_tiered.stores.probe import PROBE_PREFIX, Capabilities
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from strandline_broker.membership.lease_keeper import LeaseKeeper
     from strandline_broker.replica.disk_pressure import DiskPressure
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import Tiering
-    from strandline_tiered.stores.probe import Capabilities
 
 logger = logging.getLogger(__name__)
 

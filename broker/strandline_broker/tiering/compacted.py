@@ -30,13 +30,12 @@ from strandline_broker.log.segments.record_times import is_older
 from strandline_broker.log.segments.scan import CorruptBatch
 from strandline_broker.tiering.pacing import MAX_GAP_S
 from strandline_protocol.errors import ErrorCode, KafkaError
-from strandline_tiered.formats.manifest import PageRef, parts_above
+from strandline_tiered.formats.manifest import Manifest, PageRef, parts_above
 from strandline_tiered.protocol.replacement import rewrite_starts, worthwhile_rewrite
 
 if TYPE_CHECKING:
     from strandline_broker.log.log import Log
     from strandline_tiered.formats.keys import PartitionKeys
-    from strandline_tiered.formats.manifest import Manifest
 
 MIN_REFRESH_MS = 24 * 3_600_000
 """Minimum time between the rewrites that `max.compaction.lag.ms` causes. It limits their cost to one log per day."""

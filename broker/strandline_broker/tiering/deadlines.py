@@ -10,10 +10,8 @@ Their next deadlines are then a gap apart, so no log is early again, and the num
 """
 
 import math
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
+from collections.abc import Mapping
+from typing import Final
 
 _EARLY_SHARE: Final = 0.25
 """A log is sealed at most this share of its deadline early."""

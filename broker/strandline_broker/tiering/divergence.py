@@ -19,21 +19,17 @@ import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from strandline_protocol.batch import read_header
+from strandline_protocol.batch import BatchHeader, read_header
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.epochs import epoch_at, extended, history_of
-from strandline_tiered.formats.keys import MANIFESTS, ManifestName
-from strandline_tiered.formats.manifest import Entry, PageRef, empty_manifest, parts_above
+from strandline_tiered.formats.keys import MANIFESTS, ManifestName, PartitionKeys
+from strandline_tiered.formats.manifest import Entry, Manifest, PageRef, Part, empty_manifest, parts_above
 from strandline_tiered.formats.manifest_format import decode_manifest, load_page
-from strandline_tiered.stores.object_store import NoSuchObject
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 
 if TYPE_CHECKING:
     from strandline_broker.log.log import Log
     from strandline_broker.replica.remote import RemoteLog
-    from strandline_protocol.batch import BatchHeader
-    from strandline_tiered.formats.keys import PartitionKeys
-    from strandline_tiered.formats.manifest import Manifest, Part
-    from strandline_tiered.stores.object_store import ObjectStore
 
 _MAX_MANIFESTS = 8
 """The number of newest manifests that are tried. Each takeover of the bucket leaves about one."""

@@ -19,6 +19,7 @@ from strandline_broker.seams.waiting import wait_for_event
 from strandline_cluster.network.backoff import Backoff
 from strandline_tiered.protocol.messages import (
     Delete,
+    Effect,
     ListAll,
     ReadPage,
     Repair,
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
     from strandline_tiered.formats.keys import PartitionKeys
-    from strandline_tiered.protocol.messages import Effect
 
 logger = logging.getLogger(__name__)
 

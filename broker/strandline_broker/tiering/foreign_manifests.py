@@ -32,7 +32,7 @@ from strandline_broker.tiering.archiver_tasks import ArchiverTasks
 from strandline_broker.tiering.divergence import has_reused_offsets, last_common_batch_differs, load_offloaded
 from strandline_broker.tiering.effect_retries import new_backoff
 from strandline_broker.tiering.gate import Ownership
-from strandline_tiered.protocol.machine import ArchiverPhase, Mismatch
+from strandline_tiered.protocol.machine import ArchiverPhase, ArchiverState, Mismatch
 from strandline_tiered.stores.object_store import ObjectStore, ObjectStoreError
 
 if TYPE_CHECKING:
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.bucket_log import BucketReader
     from strandline_tiered.formats.keys import PartitionKeys
     from strandline_tiered.formats.manifest import Manifest
-    from strandline_tiered.protocol.machine import ArchiverState
 
 logger = logging.getLogger(__name__)
 

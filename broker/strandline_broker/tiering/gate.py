@@ -25,13 +25,11 @@ from typing import TYPE_CHECKING, Final
 
 from strandline_tiered.formats.keys import PageName, SegmentName, parse_key
 from strandline_tiered.protocol.newest_objects import MAX_DELETE
-from strandline_tiered.stores.object_store import Rejected
+from strandline_tiered.stores.object_store import Content, ObjectInfo, ObjectStore, Rejected
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
     from uuid import UUID
-
-    from strandline_tiered.stores.object_store import Content, ObjectInfo, ObjectStore
 
 MAX_DEFERRED: Final = 10_000
 """The limit of deferred deletions. Further objects are left to the next collection, sweep or scrub that lists them."""

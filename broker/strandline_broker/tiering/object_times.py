@@ -15,22 +15,17 @@ The time of a page is that of its newest entry. Retention calls `ObjectTimes.new
 
 import asyncio
 import logging
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from strandline_broker.log.batches.inspection import in_thread
 from strandline_broker.log.segments.record_times import RECORDS_WITHOUT_PAUSE, newest_record_ms
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteError, RemoteGone
 from strandline_broker.seams.waiting import Pacer
-from strandline_protocol.batch import NO_TIMESTAMP
-from strandline_tiered.formats.manifest import Entry
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from strandline_protocol.batch import BatchHeader
-    from strandline_tiered.formats.manifest import Manifest, Part
+from strandline_protocol.batch import NO_TIMESTAMP, BatchHeader
+from strandline_tiered.formats.manifest import Entry, Manifest, Part
 
 logger = logging.getLogger(__name__)
 

@@ -22,10 +22,8 @@ Each kind of work has its own pace:
 
 import asyncio
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Final, NamedTuple
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable
+from typing import Final, NamedTuple
 
 MAX_GAP_S: Final = 0.5
 """Jobs that are this far apart do not overlap, so a longer gap would only delay them."""

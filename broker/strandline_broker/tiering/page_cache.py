@@ -7,10 +7,7 @@ becomes stale, and leaves the cache only to make room.
 
 import asyncio
 from collections import OrderedDict
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable
 
 
 class BucketCache[V]:

@@ -29,9 +29,19 @@ from strandline_broker.replica.partition import Alignment
 from strandline_broker.replica.remote import RemoteError
 from strandline_protocol.errors import KafkaError
 from strandline_tiered.formats.envelope import FormatError
-from strandline_tiered.formats.keys import ClaimName, ManifestName
-from strandline_tiered.formats.manifest import Entry, PageRef, find_in
-from strandline_tiered.protocol.messages import Failed, PutClaim, RepairDue, Repaired, RewriteDue
+from strandline_tiered.formats.keys import ClaimName, ManifestName, Name, SegmentName
+from strandline_tiered.formats.manifest import Entry, Manifest, PageRef, Part, find_in
+from strandline_tiered.protocol.messages import (
+    Event,
+    Failed,
+    MetadataLost,
+    PutClaim,
+    PutManifest,
+    Repair,
+    RepairDue,
+    Repaired,
+    RewriteDue,
+)
 from strandline_tiered.protocol.rebuild import find_entries, store_page
 from strandline_tiered.protocol.replacement import rewrite_starts
 from strandline_tiered.reading.losses import Loss, above, merged, readable_from
@@ -43,9 +53,6 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.archiver_interface import ArchiverInterface
     from strandline_broker.tiering.merging.chains import Chain
     from strandline_broker.tiering.merging.salvage import Salvage
-    from strandline_tiered.formats.keys import Name, SegmentName
-    from strandline_tiered.formats.manifest import Manifest, Part
-    from strandline_tiered.protocol.messages import Event, MetadataLost, PutManifest, Repair
 
 logger = logging.getLogger(__name__)
 

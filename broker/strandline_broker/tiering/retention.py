@@ -19,7 +19,7 @@ from strandline_cluster.lifecycle.suspension import RETENTION_PAUSE_MS, Suspensi
 from strandline_cluster.settings.config_losses import is_retention_paused
 from strandline_protocol.batch import NO_TIMESTAMP
 from strandline_protocol.errors import ErrorCode, KafkaError
-from strandline_tiered.formats.manifest import Policy, remote_retention
+from strandline_tiered.formats.manifest import Manifest, Policy, remote_retention
 from strandline_tiered.protocol.machine import ArchiverPhase
 from strandline_tiered.protocol.messages import PageNeeded
 
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket_log import BucketLog
     from strandline_cluster.views.view import ClusterView
-    from strandline_tiered.formats.manifest import Manifest
 
 FULL_VOLUME_S = 30.0
 """How long a volume counts as full after a call of `expire_soon`. Retention is applied several times within this period."""

@@ -27,8 +27,8 @@ from strandline_broker.problems import Kind, Lasting, Tier
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.tiering.merging.salvage import possible_sources
 from strandline_tiered.formats.envelope import FormatError
-from strandline_tiered.formats.keys import ClaimName, SegmentName
-from strandline_tiered.formats.manifest import Entry, PageRef
+from strandline_tiered.formats.keys import ClaimName, Name, SegmentName
+from strandline_tiered.formats.manifest import Entry, Manifest, PageRef, Part
 from strandline_tiered.formats.manifest_format import load_page
 from strandline_tiered.protocol.messages import ListAll, Listed, MetadataLost
 from strandline_tiered.protocol.newest_objects import problem_of
@@ -41,8 +41,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.tiering.archiver_interface import ArchiverInterface
     from strandline_broker.tiering.repair import BucketRepair
-    from strandline_tiered.formats.keys import Name
-    from strandline_tiered.formats.manifest import Manifest, Part
 
 logger = logging.getLogger(__name__)
 

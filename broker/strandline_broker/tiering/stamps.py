@@ -71,7 +71,7 @@ from strandline_cluster.model import (
     cluster_state_name,
 )
 from strandline_cluster.network.backoff import Backoff
-from strandline_cluster.stores.store import Conflict, Invalid, StoreError
+from strandline_cluster.stores.store import ClusterStore, Conflict, Invalid, StoreError
 from strandline_tiered.formats.keys import (
     contest_key,
     parse_contest_key,
@@ -90,7 +90,6 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tasks import Tasks
     from strandline_broker.tiering.bucket import Tiering
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.cache import Change
     from strandline_cluster.views.view import ClusterView
 

@@ -42,7 +42,7 @@ from strandline_tiered.protocol.newest_objects import (
     problem_of,
     write_topic_manifest,
 )
-from strandline_tiered.stores.object_store import ObjectStoreError
+from strandline_tiered.stores.object_store import ObjectStore, ObjectStoreError
 from strandline_tiered.stores.workers import run_workers
 
 if TYPE_CHECKING:
@@ -53,7 +53,6 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_cluster.views.cache import Change
     from strandline_cluster.views.view import ClusterView
-    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 

@@ -17,11 +17,11 @@ import logging
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.tiering.gate import UNDISPUTED, Ownership
-from strandline_cluster.model import BrokerPhase, PartitionSet
+from strandline_cluster.model import BrokerLease, BrokerPhase, PartitionSet
 from strandline_cluster.network.backoff import Backoff
 from strandline_tiered.formats.keys import TopicKeys
 from strandline_tiered.protocol.newest_objects import sweep_if_needed, sweep_purged
-from strandline_tiered.stores.object_store import ObjectStoreError
+from strandline_tiered.stores.object_store import ObjectStore, ObjectStoreError
 
 if TYPE_CHECKING:
     import random
@@ -29,9 +29,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from strandline_broker.seams.clock import Clock
-    from strandline_cluster.model import BrokerLease
     from strandline_cluster.views.view import ClusterView
-    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 

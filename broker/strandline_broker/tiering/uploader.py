@@ -31,18 +31,25 @@ from strandline_broker.tiering.past_producers import producers_at
 from strandline_protocol.errors import ErrorCode, KafkaError
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.epochs import history_of
-from strandline_tiered.formats.keys import SegmentName
+from strandline_tiered.formats.keys import PartitionKeys, SegmentName
 from strandline_tiered.formats.manifest import Entry
 from strandline_tiered.formats.segment_object import (
     ChecksummedLog,
     Companions,
     SegmentInfo,
+    SegmentObject,
     build,
     indexes_of,
 )
-from strandline_tiered.protocol.messages import Compaction, RangeUploaded
+from strandline_tiered.protocol.messages import Compaction, RangeUploaded, Upload, UploadRange
 from strandline_tiered.reading.segment_check import check_deeply
-from strandline_tiered.stores.object_store import PIECE_BYTES, CorruptResponse, ObjectStoreError, SourceFailed
+from strandline_tiered.stores.object_store import (
+    PIECE_BYTES,
+    CorruptResponse,
+    ObjectStore,
+    ObjectStoreError,
+    SourceFailed,
+)
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -54,10 +61,6 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import File
-    from strandline_tiered.formats.keys import PartitionKeys
-    from strandline_tiered.formats.segment_object import SegmentObject
-    from strandline_tiered.protocol.messages import Upload, UploadRange
-    from strandline_tiered.stores.object_store import ObjectStore
 
 
 def compaction_of(log: Log) -> Compaction:

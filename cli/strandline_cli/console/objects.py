@@ -9,10 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 from strandline_cli.client.advertised import format_address
 from strandline_cli.store import summary
 from strandline_cli.store.layout import INTERNAL_LISTENER
-from strandline_cluster.model import CLUSTER, LEASE, REBALANCE, USER, http_endpoint
+from strandline_cluster.model import CLUSTER, LEASE, REBALANCE, USER, Object, http_endpoint
 
 if TYPE_CHECKING:
-    from strandline_cluster.model import Object
     from strandline_cluster.stores.store import ClusterStore
 
 # The fields of a Rebalance's status that the browser receives unchanged.

@@ -44,14 +44,12 @@ from strandline_client.kafka.model import Extent
 from strandline_client.offsets import LOOKAHEAD_OFFSETS
 from strandline_client.reading.positions import Kind, Position, parse
 from strandline_client.schemas import key_types
-from strandline_client.schemas.codec import schema_id_of
+from strandline_client.schemas.codec import Codec, schema_id_of
 from strandline_client.schemas.records import Decoder, Part, is_text, json_line
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Message
     from confluent_kafka.admin import AdminClient
-
-    from strandline_client.schemas.codec import Codec
 
 Json = dict[str, Any]
 PAGE_RECORDS: Final = 50

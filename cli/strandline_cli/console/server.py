@@ -46,7 +46,7 @@ from strandline_cli.console.responses import (
     topic_json,
 )
 from strandline_cli.console.visibility import AclFilter, WithheldError
-from strandline_client.schemas.records import json_line
+from strandline_client.schemas.records import Part, json_line
 from strandline_cluster.stores.store import StoreError
 
 if TYPE_CHECKING:
@@ -54,7 +54,6 @@ if TYPE_CHECKING:
     from strandline_cli.console.queries import Queries
     from strandline_cli.console.status import BrokerStatus
     from strandline_client.schemas.codec import Codec
-    from strandline_client.schemas.records import Part
 
 logger = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ import logging
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -62,6 +62,7 @@ from strandline_cluster.model import (
     TABLE,
     BrokerPhase,
     Object,
+    PartitionSet,
     http_endpoint,
     new_object,
 )
@@ -84,12 +85,8 @@ from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.users.user_writes import in_background
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from rich.console import RenderableType
     from rich.table import Table
-
-    from strandline_cluster.model import PartitionSet
 
 # The live table.
 REFRESH_S = 1.0

@@ -27,13 +27,12 @@ from strandline_protocol.api_versions import (
     decode_api_versions,
     is_valid_software,
 )
-from strandline_protocol.apis import ApiKey
+from strandline_protocol.apis import ApiKey, RequestHeader
 from strandline_protocol.primitives import with_correlation_id
 
 if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection
     from strandline_cluster.views.cache import ClusterCache
-    from strandline_protocol.apis import RequestHeader
 
 KEY = ApiKey.API_VERSIONS
 

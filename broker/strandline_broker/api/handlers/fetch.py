@@ -54,23 +54,30 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.api.authorization import CLUSTER_ACTION, READ_TOPIC
+from strandline_broker.api.authorization import CLUSTER_ACTION, READ_TOPIC, Access
 from strandline_broker.api.error_causes import ErrorCounts
 from strandline_broker.api.fetch_resets import FetchResets
-from strandline_broker.api.fetch_sessions import encode_rows, error_row
+from strandline_broker.api.fetch_sessions import (
+    FetchSession,
+    FetchSessionCache,
+    FetchTarget,
+    TopicKey,
+    encode_rows,
+    error_row,
+)
 from strandline_broker.api.fetch_watch import READ_COMMITTED, FetchWatch
 from strandline_broker.api.outcomes import Failures
 from strandline_broker.api.rack_inference import FIRST_VERSION_WITH_RACK, JAVA_SOFTWARE
 from strandline_broker.log.disk.cold_reads import MAX_LOADS_PER_FETCH, OVERDUE_TICKS, ColdRead, Load
-from strandline_broker.net.buffers import COPIED_RANGE_BYTES
-from strandline_broker.net.connection import HOLD, Pending
+from strandline_broker.net.buffers import COPIED_RANGE_BYTES, Response
+from strandline_broker.net.connection import HOLD, Connection, Pending
 from strandline_broker.net.deadline import Deadline
-from strandline_broker.replica.partition import FetchWaiter
-from strandline_broker.replica.remote_reads import MAX_PER_FETCH, RemoteReads
-from strandline_protocol.apis import ApiKey
+from strandline_broker.replica.partition import FetchWaiter, Partition
+from strandline_broker.replica.remote_reads import MAX_PER_FETCH, RemoteRead, RemoteReads
+from strandline_protocol.apis import ApiKey, RequestHeader
 from strandline_protocol.batch import iter_batches
 from strandline_protocol.errors import ErrorCode, KafkaError
-from strandline_protocol.fetch import NO_RECORDS, Row, decode_fetch, encode_fetch_response
+from strandline_protocol.fetch import NO_RECORDS, FetchRequest, Row, decode_fetch, encode_fetch_response
 from strandline_protocol.fetch_tags import RowTags
 from strandline_protocol.file_range import FileRange
 
@@ -78,22 +85,14 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Collection, Mapping
 
-    from strandline_broker.api.authorization import Access
     from strandline_broker.api.client_quotas import ClientQuotas
-    from strandline_broker.api.fetch_sessions import FetchSession, FetchSessionCache, FetchTarget, TopicKey
     from strandline_broker.api.follower_reads import FollowerChoice, FollowerService
     from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
     from strandline_broker.api.held_requests import HeldRequests
-    from strandline_broker.net.buffers import Response
-    from strandline_broker.net.connection import Connection
     from strandline_broker.net.zones import Zones
-    from strandline_broker.replica.partition import Partition
-    from strandline_broker.replica.remote_reads import RemoteRead
     from strandline_broker.replica.table import PartitionTable
     from strandline_broker.seams.clock import Clock
     from strandline_cluster.views.view import ClusterView
-    from strandline_protocol.apis import RequestHeader
-    from strandline_protocol.fetch import FetchRequest
 
 _NO_ERRORS: Final[Mapping[TopicKey, KafkaError]] = {}
 _SEND_BACK_WAIT_MS: Final = 100

@@ -51,7 +51,7 @@ from strandline_broker.api.topics import (
     reserve_partitions,
 )
 from strandline_broker.audit import Actor, Change
-from strandline_broker.net.connection import Pending
+from strandline_broker.net.connection import Connection, Pending
 from strandline_broker.net.metrics import CloseReason
 from strandline_cluster.access.acl import ResourceType
 from strandline_cluster.model import NO_LEADER, PARTITION_SET, PartitionState
@@ -63,7 +63,7 @@ from strandline_cluster.settings.cluster_settings import (
 from strandline_cluster.stores.store import StoreError
 from strandline_cluster.views.cache import Changed, TopicView
 from strandline_cluster.views.view import ClusterView
-from strandline_protocol.apis import ApiKey
+from strandline_protocol.apis import ApiKey, RequestHeader
 from strandline_protocol.errors import ErrorCode, KafkaError
 from strandline_protocol.metadata import (
     MetadataBroker,
@@ -79,8 +79,6 @@ from strandline_protocol.primitives import NO_UUID, with_correlation_id
 
 if TYPE_CHECKING:
     from strandline_broker.api.error_causes import ErrorCounts
-    from strandline_broker.net.connection import Connection
-    from strandline_protocol.apis import RequestHeader
 
 KEY = ApiKey.METADATA
 

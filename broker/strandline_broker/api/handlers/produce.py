@@ -60,8 +60,8 @@ from math import ceil, inf
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
-from strandline_broker.api.authorization import WRITE_TOPIC, WRITE_TRANSACTIONAL_ID
-from strandline_broker.api.brokers import leader_endpoints
+from strandline_broker.api.authorization import WRITE_TOPIC, WRITE_TRANSACTIONAL_ID, Access
+from strandline_broker.api.brokers import BrokerAddress, leader_endpoints
 from strandline_broker.api.error_causes import ErrorCounts
 from strandline_broker.api.first_batches import EarlierBatchPendingError, FirstBatches, PartitionProducer
 from strandline_broker.api.outcomes import Failures
@@ -73,15 +73,15 @@ from strandline_broker.log.batches.validate import (
     validate_client_batch,
     validate_records,
 )
-from strandline_broker.log.producers import IS_OPEN
-from strandline_broker.net.connection import HOLD, Pending
+from strandline_broker.log.producers import IS_OPEN, Verification
+from strandline_broker.net.connection import HOLD, Connection, Pending
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.turns import LONE_TURN_S
-from strandline_broker.replica.disk_pressure import Pressure
-from strandline_broker.replica.partition import AppendWaiter
+from strandline_broker.replica.disk_pressure import DiskPressure, Pressure
+from strandline_broker.replica.partition import AppendWaiter, Partition
 from strandline_broker.txn_partition import TxnPartition
 from strandline_cluster.access.quotas import Limit
-from strandline_protocol.apis import ApiKey
+from strandline_protocol.apis import ApiKey, RequestHeader
 from strandline_protocol.batch import (
     ATTRIBUTES_OFFSET,
     HEADER_SIZE,
@@ -90,6 +90,7 @@ from strandline_protocol.batch import (
 )
 from strandline_protocol.errors import ErrorCode, KafkaError
 from strandline_protocol.produce import (
+    ProduceRequest,
     ProduceResult,
     Rejection,
     decode_produce,
@@ -100,21 +101,13 @@ from strandline_protocol.produce import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Mapping, Sequence
 
-    from strandline_broker.api.authorization import Access
-    from strandline_broker.api.brokers import BrokerAddress
     from strandline_broker.api.client_quotas import ClientQuotas
     from strandline_broker.api.context import TransactionGate
     from strandline_broker.api.held_requests import HeldRequests, PartitionName
     from strandline_broker.log.config import LogConfig
-    from strandline_broker.log.producers import Verification
-    from strandline_broker.net.connection import Connection
-    from strandline_broker.replica.disk_pressure import DiskPressure
-    from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.table import PartitionTable
     from strandline_broker.seams.clock import Clock
     from strandline_cluster.views.view import ClusterView
-    from strandline_protocol.apis import RequestHeader
-    from strandline_protocol.produce import ProduceRequest
 
 logger = logging.getLogger(__name__)
 

@@ -14,7 +14,7 @@ unauthenticated clients and its secrets should be copied as little as possible.
 
 from typing import TYPE_CHECKING
 
-from strandline_protocol.apis import ApiKey
+from strandline_protocol.apis import ApiKey, RequestHeader
 from strandline_protocol.errors import ErrorCode
 from strandline_protocol.sasl import decode_sasl_authenticate, encode_sasl_authenticate_response
 
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from strandline_broker.api.sasl import SaslGate
     from strandline_broker.net.buffers import Response
     from strandline_broker.net.connection import Connection, Pending
-    from strandline_protocol.apis import RequestHeader
 
 KEY = ApiKey.SASL_AUTHENTICATE
 

@@ -9,7 +9,7 @@ This is a frame handler, because the request comes from unauthenticated clients 
 
 from typing import TYPE_CHECKING
 
-from strandline_protocol.apis import ApiKey
+from strandline_protocol.apis import ApiKey, RequestHeader
 from strandline_protocol.errors import ErrorCode
 from strandline_protocol.sasl import decode_sasl_handshake, encode_sasl_handshake_response
 
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from strandline_broker.api.sasl import SaslGate
     from strandline_broker.net.buffers import Response
     from strandline_broker.net.connection import Connection, Pending
-    from strandline_protocol.apis import RequestHeader
 
 KEY = ApiKey.SASL_HANDSHAKE
 

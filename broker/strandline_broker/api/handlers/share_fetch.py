@@ -21,17 +21,15 @@ member's session (`api.share_delivery.sessions`). `ShareOperation` does the rest
 from typing import TYPE_CHECKING
 
 from strandline_broker.api.share_delivery.operation import RECORD_LIMIT_MODE, ShareOperation
-from strandline_broker.api.share_delivery.sessions import FINAL_EPOCH, INITIAL_EPOCH
+from strandline_broker.api.share_delivery.sessions import FINAL_EPOCH, INITIAL_EPOCH, ShareSession
 from strandline_protocol.errors import ErrorCode, KafkaError
-from strandline_protocol.share import decode_share_fetch, encode_share_fetch_response
+from strandline_protocol.share import ShareRequest, decode_share_fetch, encode_share_fetch_response
 
 if TYPE_CHECKING:
     from strandline_broker.api.share_delivery.service import ShareDelivery
-    from strandline_broker.api.share_delivery.sessions import ShareSession
     from strandline_broker.net.buffers import Response
     from strandline_broker.net.connection import Connection, Pending
     from strandline_protocol.apis import RequestHeader
-    from strandline_protocol.share import ShareRequest
 
 
 def handle(

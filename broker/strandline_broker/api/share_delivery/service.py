@@ -21,7 +21,7 @@ from strandline_broker.group.records import MAX_STRING_BYTES
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.share_delivery.cache import SharePartitions
 from strandline_broker.share_delivery.environment import Environment
-from strandline_cluster.views.cache import GROUP_CONFIG_KINDS
+from strandline_cluster.views.cache import GROUP_CONFIG_KINDS, Change
 from strandline_protocol.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from strandline_broker.replica.remote_reads import RemoteReads
     from strandline_broker.replica.table import PartitionTable
     from strandline_broker.share_delivery.producer import BrokerProducer
-    from strandline_cluster.views.cache import Change
     from strandline_protocol.share import ShareRequest
 
 logger = logging.getLogger(__name__)

@@ -27,13 +27,12 @@ import logging
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.limits import LimitReached
+from strandline_broker.limits import LimitReached, RateLimitedLog
 from strandline_protocol.errors import ErrorCode, KafkaError, quoted
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
-    from strandline_broker.limits import RateLimitedLog
     from strandline_broker.net.connection import Connection
     from strandline_broker.share_delivery.leader import SharePartitionLeader
     from strandline_protocol.share import TopicIdPartition

@@ -7,14 +7,13 @@ Subclasses bring the records below the cuts to the bucket, and unfreeze each par
 
 from typing import TYPE_CHECKING
 
-from strandline_broker.replica.partition import Alignment
+from strandline_broker.replica.partition import Alignment, Partition
 from strandline_tiered.formats.epochs import NO_EPOCH
 from strandline_tiered.formats.log_ends import LogEnd
 from strandline_tiered.formats.point_cut import Cut, OpenTransaction
 from strandline_tiered.formats.uncovered import Uncovered
 
 if TYPE_CHECKING:
-    from strandline_broker.replica.partition import Partition
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import Tiering
     from strandline_tiered.formats.restore_point import PartitionId

@@ -28,19 +28,16 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_cluster.reports.clock_skew import MAX_SKEW_MS
 from strandline_tiered.formats.keys import PointName
-from strandline_tiered.formats.lags import Lag
-from strandline_tiered.formats.log_ends import LogEnd
-from strandline_tiered.tails.tail import on_point
+from strandline_tiered.formats.lags import Lag, Lags
+from strandline_tiered.formats.log_ends import LogEnd, LogEnds
+from strandline_tiered.tails.tail import StoredTail, on_point
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from uuid import UUID
 
     from strandline_broker.txn.written_topics import WrittenTopics
-    from strandline_tiered.formats.lags import Lags
-    from strandline_tiered.formats.log_ends import LogEnds
     from strandline_tiered.formats.restore_point import PartitionId, Point, PointTopic
-    from strandline_tiered.tails.tail import StoredTail
 
 REPLACED = "an unclean election has replaced records of the last tail"
 COMPACTED = "compaction has removed a tombstone or marker before a tail had it"

@@ -2,15 +2,11 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 from strandline_broker.backup.cuts.messages import Failed, Request, Response
-from strandline_broker.net.peers import PeerError
+from strandline_broker.net.peers import PeerConnection, PeerError
 from strandline_protocol.apis import CUT_KEY
 from strandline_protocol.errors import DecodeError
-
-if TYPE_CHECKING:
-    from strandline_broker.net.peers import PeerConnection
 
 REQUEST_TIMEOUT_S = 5.0
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.backup.cuts.lags import COMPACTED, REPLACED
 from strandline_broker.replica.remote import RemoteError
-from strandline_protocol.batch import MAGIC, crc_ok, iter_batches
+from strandline_protocol.batch import MAGIC, BatchHeader, crc_ok, iter_batches
 from strandline_protocol.errors import DecodeError, KafkaError
 from strandline_tiered.formats.epochs import NO_EPOCH
 from strandline_tiered.formats.uncovered import Uncovered
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.replica.partition import Partition
-    from strandline_protocol.batch import BatchHeader
     from strandline_tiered.formats.log_ends import LogEnd
     from strandline_tiered.formats.restore_point import PartitionId
 

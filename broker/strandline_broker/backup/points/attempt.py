@@ -11,23 +11,20 @@ depends on the partition:
 | any other | the point lists it with the reason, and a restore uses its newest uploaded state |
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.backup.cuts.attempt import ON_PURPOSE, CutAttempt
-from strandline_broker.backup.cuts.lags import find_splits
+from strandline_broker.backup.cuts.lags import Start, find_splits
 from strandline_broker.backup.cuts.messages import AttemptError, PointPartStored, Request, Response
-from strandline_tiered.formats.point_pieces import by_partition
+from strandline_tiered.formats.point_pieces import PiecesRef, by_partition
 from strandline_tiered.formats.restore_point import PartitionId, PointTopic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
     from uuid import UUID
 
-    from strandline_broker.backup.cuts.lags import Start
     from strandline_broker.backup.cuts.links import Links
     from strandline_cluster.views.view import ClusterView
-    from strandline_tiered.formats.point_pieces import PiecesRef
 
 
 class CoverageError(AttemptError):

@@ -23,14 +23,13 @@ from typing import TYPE_CHECKING
 from strandline_broker.tiering.pacing import gap_within
 from strandline_cluster.bucket.restore_points import points_of
 from strandline_cluster.model import CLUSTER_STATE, ClusterState, cluster_state_name
-from strandline_cluster.stores.store import StoreError
+from strandline_cluster.stores.store import ClusterStore, StoreError
 from strandline_tiered.formats.keys import PointName
 from strandline_tiered.protocol.point_pins import Pins
 
 if TYPE_CHECKING:
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import Tiering
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.cache import Change
     from strandline_cluster.views.view import ClusterView
 

@@ -19,7 +19,7 @@ from strandline_broker.backup.cuts.messages import (
     Step,
     TailPartStored,
 )
-from strandline_broker.backup.tails.leaders import may_skip_list, registered_brokers
+from strandline_broker.backup.tails.leaders import LeaderDigests, may_skip_list, registered_brokers
 from strandline_tiered.formats.keys import PointName
 from strandline_tiered.formats.lags import is_whole
 from strandline_tiered.formats.uncovered import Uncovered
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from strandline_broker.backup.cuts.links import Links
-    from strandline_broker.backup.tails.leaders import LeaderDigests
     from strandline_broker.backup.tails.live_chain import LiveChain
     from strandline_cluster.model import PartitionSet
     from strandline_cluster.views.view import ClusterView

@@ -10,13 +10,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline_broker.backup.offset_snapshots import Capture
-from strandline_tiered.formats.keys import OffsetsName
+from strandline_tiered.formats.keys import OffsetsName, PointName
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from strandline_broker.coordinator.slot import Slot
-    from strandline_tiered.formats.keys import PointName
     from strandline_tiered.formats.restore_point import PartitionId
     from strandline_tiered.tails.batches import EarlierObject
 

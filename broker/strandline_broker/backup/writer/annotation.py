@@ -1,6 +1,6 @@
 """Changes the annotations on ClusterState through which the writer announces restore points and tails."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from strandline_broker.backup.cuts.messages import AttemptError
 from strandline_cluster.bucket.flush import to_annotation
@@ -13,10 +13,7 @@ from strandline_cluster.model import (
     cluster_state_name,
 )
 from strandline_cluster.stores.patches import patch_annotation, swap_annotation
-from strandline_cluster.stores.store import retry_on_conflict
-
-if TYPE_CHECKING:
-    from strandline_cluster.stores.store import ClusterStore
+from strandline_cluster.stores.store import ClusterStore, retry_on_conflict
 
 
 async def annotate(

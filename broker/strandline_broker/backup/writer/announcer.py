@@ -15,11 +15,10 @@ from strandline_broker.backup.writer.annotation import annotate
 from strandline_broker.backup.writer.facts import Wait
 from strandline_broker.backup.writer.tail_schedule import TailState
 from strandline_cluster.bucket.restore_points import points_of
-from strandline_cluster.stores.store import StoreError
+from strandline_cluster.stores.store import ClusterStore, StoreError
 
 if TYPE_CHECKING:
     from strandline_broker.backup.writer.terms import Term, Terms
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

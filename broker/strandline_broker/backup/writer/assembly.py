@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.backup.cuts.lags import carry_forward, find_splits
-from strandline_broker.backup.writer.carrying import ChainCopier
+from strandline_broker.backup.writer.carrying import ChainCopier, Copied, OldChain
 from strandline_broker.backup.writer.collection import KEEP_MS
 from strandline_tiered.formats.keys import PartitionKeys
 from strandline_tiered.formats.lags import Lag
@@ -15,7 +15,6 @@ from strandline_tiered.formats.point_pieces import Replaced
 
 if TYPE_CHECKING:
     from strandline_broker.backup.points.attempt import PointAttempt
-    from strandline_broker.backup.writer.carrying import Copied, OldChain
     from strandline_broker.tiering.bucket import Tiering
     from strandline_tiered.formats.restore_point import PartitionId, Point
 

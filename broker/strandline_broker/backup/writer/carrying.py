@@ -20,11 +20,11 @@ from typing import TYPE_CHECKING, NamedTuple
 from strandline_broker.backup.cuts.lags import Start
 from strandline_broker.backup.points.log_pieces import store_pieces
 from strandline_tiered.formats.envelope import FormatError
-from strandline_tiered.formats.point_pieces import Origin
+from strandline_tiered.formats.point_pieces import Origin, PiecesRef
 from strandline_tiered.reading.inspection import newest_manifest, read_manifest
 from strandline_tiered.stores.object_store import Rejected
 from strandline_tiered.stores.workers import run_workers
-from strandline_tiered.tails.batches import MAX_BATCHES_BYTES
+from strandline_tiered.tails.batches import MAX_BATCHES_BYTES, Piece
 from strandline_tiered.tails.chain import (
     FoundTails,
     chain_of,
@@ -40,9 +40,7 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.bucket import Tiering
     from strandline_tiered.formats.keys import PartitionKeys, PointName
     from strandline_tiered.formats.log_ends import LogEnd
-    from strandline_tiered.formats.point_pieces import PiecesRef
     from strandline_tiered.formats.restore_point import PartitionId, Point
-    from strandline_tiered.tails.batches import Piece
     from strandline_tiered.tails.tail import TailHead
 
 logger = logging.getLogger(__name__)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from strandline_broker.backup.cuts.attempt import ON_PURPOSE
 from strandline_broker.problems import Kind, Lasting
 from strandline_tiered.formats.envelope import FormatError
-from strandline_tiered.formats.keys import parse_pieces_key, pieces_prefix
+from strandline_tiered.formats.keys import PointName, parse_pieces_key, pieces_prefix
 from strandline_tiered.protocol.newest_objects import delete_all
 from strandline_tiered.stores.object_store import ObjectStoreError
 from strandline_tiered.tails.chain import delete_tails_below, list_tails, load_tail_head, stored_names
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import Tiering
-    from strandline_tiered.formats.keys import PointName
     from strandline_tiered.formats.restore_point import Point
 
 logger = logging.getLogger(__name__)

@@ -5,13 +5,10 @@ kind can overlap an attempt of the other.
 """
 
 import asyncio
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 from strandline_tiered.formats.keys import PointName
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
 
 
 class AttemptOrder:

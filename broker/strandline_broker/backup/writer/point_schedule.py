@@ -26,17 +26,14 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline_broker.backup.writer.facts import Wait
-from strandline_broker.backup.writer.tail_schedule import Ended
+from strandline_broker.backup.writer.facts import Facts, Wait
+from strandline_broker.backup.writer.tail_schedule import Ended, TailSchedule
 from strandline_cluster.bucket.restore_points import LIFETIME_INTERVALS, lifetime_ms
 from strandline_cluster.network.backoff import Backoff
 from strandline_tiered.formats.restore_point import POINTS_FAILED
 
 if TYPE_CHECKING:
     import random
-
-    from strandline_broker.backup.writer.facts import Facts
-    from strandline_broker.backup.writer.tail_schedule import TailSchedule
 
 PERIOD_SHARE = 0.95
 """The time between attempts, as a share of the interval.

@@ -29,7 +29,7 @@ from strandline_broker.backup.writer.point_schedule import (
     Withdraw,
     has_work,
 )
-from strandline_broker.backup.writer.publisher import BEFORE_FIRST_POINT
+from strandline_broker.backup.writer.publisher import BEFORE_FIRST_POINT, PointPublisher
 from strandline_cluster.bucket.flush import MAX_PROBLEM_LENGTH
 from strandline_cluster.bucket.restore_points import lifetime_ms
 from strandline_cluster.model import PartitionSet
@@ -45,7 +45,6 @@ if TYPE_CHECKING:
     from strandline_broker.backup.cuts.lags import Start
     from strandline_broker.backup.cuts.links import Links
     from strandline_broker.backup.writer.order import AttemptOrder
-    from strandline_broker.backup.writer.publisher import PointPublisher
     from strandline_broker.backup.writer.terms import Term, Terms
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tasks import Tasks

@@ -19,10 +19,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.backup.cuts.attempt import BlockedDeletionError
-from strandline_broker.backup.cuts.lags import UNTIL_NEXT_POINT
+from strandline_broker.backup.cuts.lags import UNTIL_NEXT_POINT, Start
 from strandline_broker.backup.tails.attempt import BriefLagError
 from strandline_broker.backup.tails.live_chain import LiveChain
-from strandline_broker.backup.writer.facts import Wait
+from strandline_broker.backup.writer.facts import Facts, Wait
 from strandline_broker.backup.writer.throttle import Throttle
 from strandline_cluster.bucket.flush import MAX_PROBLEM_LENGTH, describe
 from strandline_cluster.bucket.restore_points import MAX_LAGGING_TOPICS, MAX_UNCOVERED_TEXTS
@@ -31,8 +31,6 @@ from strandline_cluster.network.backoff import Backoff
 if TYPE_CHECKING:
     import random
 
-    from strandline_broker.backup.cuts.lags import Start
-    from strandline_broker.backup.writer.facts import Facts
     from strandline_tiered.formats.restore_point import PartitionId, Point
     from strandline_tiered.tails.tail import StoredTail
 

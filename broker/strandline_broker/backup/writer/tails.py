@@ -18,7 +18,7 @@ from strandline_broker.backup.writer.age import lag_age_s
 from strandline_broker.backup.writer.annotation import remove_tail_request
 from strandline_broker.backup.writer.facts import Wait
 from strandline_broker.backup.writer.tail_schedule import NO_USABLE_POINT, Ended, Extending, TakeTail
-from strandline_cluster.stores.store import StoreError
+from strandline_cluster.stores.store import ClusterStore, StoreError
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.restore_point import load_newest_point
 from strandline_tiered.stores.object_store import ObjectStoreError, put_verified
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from strandline_broker.backup.writer.terms import Term, Terms
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import Tiering
-    from strandline_cluster.stores.store import ClusterStore
     from strandline_cluster.views.view import ClusterView
     from strandline_tiered.formats.keys import PointName
 

@@ -11,7 +11,7 @@ import math
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.backup.writer.age import has_leader, lag_age_s
-from strandline_broker.backup.writer.facts import Facts
+from strandline_broker.backup.writer.facts import Facts, Wait
 from strandline_broker.backup.writer.point_schedule import PointSchedule, PointSettings
 from strandline_broker.backup.writer.tail_schedule import Ended, TailReport, TailSchedule
 from strandline_broker.seams.waiting import wait_for_event
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
-    from strandline_broker.backup.writer.facts import Wait
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.seams.clock import Clock
     from strandline_cluster.views.view import ClusterView

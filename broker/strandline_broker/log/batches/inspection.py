@@ -20,13 +20,12 @@ from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from strandline_broker.log.config import LONG_MAX
-from strandline_protocol.batch import crc_ok, scan_batch
+from strandline_protocol.batch import BatchHeader, crc_ok, scan_batch
 from strandline_protocol.compression import MAX_DECOMPRESSED_BYTES
 from strandline_protocol.errors import DecodeError, TooLargeError
 from strandline_protocol.scanner import IS_COMPILED
 
 if TYPE_CHECKING:
-    from strandline_protocol.batch import BatchHeader
     from strandline_protocol.primitives import Buffer
 
 MAX_INLINE_RECORDS = 1_000

@@ -34,6 +34,7 @@ from strandline_protocol.batch import (
     MAGIC_OFFSET,
     NO_TIMESTAMP,
     PRODUCER_ID_OFFSET,
+    BatchHeader,
     build_batch,
     crc_ok,
     iter_records,
@@ -51,7 +52,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.log import Log
-    from strandline_protocol.batch import BatchHeader
 
 MAX_OFFSET: Final = 1 << 62
 """The highest base offset that is accepted. It leaves half of the 64-bit range for later records."""

@@ -28,7 +28,7 @@ from strandline_broker.log.batches.inspection import (
     Pause,
     pause,
 )
-from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.config import LONG_MAX, LogConfig
 from strandline_broker.log.integrity.damage import MAX_BATCH_BYTES
 from strandline_broker.seams.threads import sharing_gil
 from strandline_protocol.append_mirrored import MIRRORED_PRODUCER_BIT
@@ -43,6 +43,8 @@ from strandline_protocol.batch import (
     MAGIC,
     NO_TIMESTAMP,
     TRANSACTIONAL_FLAG,
+    BatchHeader,
+    HeaderFields,
     crc_ok,
     read_header,
     read_header_fields,
@@ -56,9 +58,7 @@ from strandline_protocol.scanner import Scanner
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from strandline_broker.log.config import LogConfig
     from strandline_broker.log.producers import Verification
-    from strandline_protocol.batch import BatchHeader, HeaderFields
     from strandline_protocol.primitives import Buffer
 
 _RESTRICTED_FLAGS: Final = TRANSACTIONAL_FLAG | CONTROL_FLAG

@@ -73,14 +73,14 @@ from strandline_broker.log.compaction.cleaner_worker import (
     group_sources,
 )
 from strandline_broker.log.compaction.swap import SegmentSwap, Work, drive, remove_files
-from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.config import LONG_MAX, LogConfig
 from strandline_broker.log.housekeeping.fragmentation import allowance, small_below_bytes, windows_of
 from strandline_broker.log.housekeeping.retention import apply_retention
 from strandline_broker.log.segments.record_times import is_older, read_hidden_times
 from strandline_broker.log.segments.scan import CorruptBatch
 from strandline_broker.log.segments.segment import Segment
-from strandline_broker.problems import Kind, PartitionId
-from strandline_broker.seams.clock import unconfirmed_ms
+from strandline_broker.problems import Kind, PartitionId, Problems
+from strandline_broker.seams.clock import Clock, unconfirmed_ms
 from strandline_broker.seams.disk import DiskError
 from strandline_broker.seams.waiting import Pacer, wait_for_event
 from strandline_cluster.partitions.internal_topics import INTERNAL_TOPICS
@@ -88,12 +88,9 @@ from strandline_protocol.errors import KafkaError
 
 if TYPE_CHECKING:
     from strandline_broker.log.compaction.marker_retention import MarkerRun
-    from strandline_broker.log.config import LogConfig
     from strandline_broker.log.log import Log
     from strandline_broker.log.manager import LogManager
     from strandline_broker.log.state.transactions import AbortedTransaction
-    from strandline_broker.problems import Problems
-    from strandline_broker.seams.clock import Clock
 
 logger = logging.getLogger(__name__)
 # How long a log is left alone after a failure that may pass, such as a full disk.

@@ -48,7 +48,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass, field
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol, TextIO
 
 from strandline_broker.log.compaction.cleaner_process import SpareProcess, start_process, stop_process
 from strandline_broker.log.compaction.cleaner_records import (
@@ -70,18 +70,13 @@ from strandline_broker.log.names import (
 from strandline_broker.log.segments.scan import CorruptBatch, check_header
 from strandline_broker.log.segments.segment import MAX_POSITION, MAX_RELATIVE_OFFSET, Segment
 from strandline_broker.log.state.transactions import AbortedTransaction, decode_aborted
-from strandline_broker.seams.disk import DiskError
+from strandline_broker.seams.disk import Disk, DiskError, File
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_protocol.batch import HEADER_SIZE, NO_TIMESTAMP, BatchHeader, crc_ok, read_header
 from strandline_protocol.compression import decompress
 from strandline_protocol.copy_limits import CopyLimits
 from strandline_protocol.errors import DecodeError
 from strandline_protocol.scanner import BatchScanner, CopyScanner, KeyScanner
-
-if TYPE_CHECKING:
-    from typing import TextIO
-
-    from strandline_broker.seams.disk import Disk, File
 
 logger = logging.getLogger(__name__)
 

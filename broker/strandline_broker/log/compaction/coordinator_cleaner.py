@@ -14,7 +14,13 @@ cleaning finds out which markers a log has, so each such log of some size is cle
 import logging
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.log.compaction.cleaner import CleaningPolicy
+from strandline_broker.log.compaction.cleaner import (
+    Candidate,
+    CleaningPolicy,
+    CleaningResult,
+    LogCleaner,
+    RemovalLimit,
+)
 from strandline_broker.log.compaction.early_seals import choose_seals, min_dirty_ratio
 from strandline_broker.log.compaction.marker_retention import (
     MARKER_RETENTION_MS,
@@ -27,7 +33,6 @@ from strandline_protocol.errors import KafkaError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from strandline_broker.log.compaction.cleaner import Candidate, CleaningResult, LogCleaner, RemovalLimit
     from strandline_broker.log.log import Log
     from strandline_broker.seams.clock import Clock
 

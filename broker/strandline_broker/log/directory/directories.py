@@ -16,9 +16,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from strandline_broker.log.directory.catalog import DirectoryState
+from strandline_broker.log.directory.catalog import Catalog, DirectoryState, LogRecord
 from strandline_broker.log.directory.closing import close_inline
-from strandline_broker.log.directory.startup import attribute_losses, has_directory, match_late_ids
+from strandline_broker.log.directory.startup import (
+    AssignedLog,
+    attribute_losses,
+    has_directory,
+    match_late_ids,
+)
 from strandline_broker.log.disk.files import ClosedFile
 from strandline_broker.log.disk.shared_sync import CREATE_WITH_SHARED_SYNC_FROM_LOGS
 from strandline_broker.log.names import (
@@ -40,19 +45,16 @@ from strandline_broker.log.state.checkpoints import (
     decode_partition_metadata,
     encode_partition_metadata,
 )
-from strandline_broker.seams.disk import DiskError
+from strandline_broker.seams.disk import Disk, DiskError
 from strandline_protocol.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
-    from strandline_broker.log.directory.catalog import Catalog, LogRecord
     from strandline_broker.log.directory.checkpoint_files import CheckpointFiles
-    from strandline_broker.log.directory.startup import AssignedLog
     from strandline_broker.log.journal.ring_files import RingFiles
     from strandline_broker.log.log import Log
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.seams.disk import Disk
 
 logger = logging.getLogger(__name__)
 _TOPIC_ID_ADVICE = (

@@ -47,13 +47,12 @@ import time
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from strandline_broker.seams.disk import is_out_of_descriptors
+from strandline_broker.seams.disk import File, is_out_of_descriptors
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from strandline_broker.log.disk.files import ClosedFile
-    from strandline_broker.seams.disk import File
 
 logger = logging.getLogger(__name__)
 

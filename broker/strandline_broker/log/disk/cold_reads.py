@@ -37,15 +37,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from mypy_extensions import mypyc_attr
 
-from strandline_broker.seams.disk import DiskError, is_out_of_descriptors
-from strandline_protocol.file_range import SendableFile
+from strandline_broker.seams.disk import Disk, DiskError, is_out_of_descriptors
+from strandline_protocol.file_range import FileRange, SendableFile
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable
     from concurrent.futures import Executor
-
-    from strandline_broker.seams.disk import Disk
-    from strandline_protocol.file_range import FileRange
 
 
 READ_THREADS: Final = 4

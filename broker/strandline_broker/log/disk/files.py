@@ -30,13 +30,10 @@ import sys
 import threading
 from collections import OrderedDict
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from strandline_broker.log.disk.cold_reads import ColdReads
-from strandline_broker.seams.disk import DiskError, is_out_of_descriptors
-
-if TYPE_CHECKING:
-    from strandline_broker.seams.disk import Disk, File
+from strandline_broker.seams.disk import Disk, DiskError, File, is_out_of_descriptors
 
 DEFAULT_MAX_OPEN_FILES: Final = 256
 # Allowance for files that are open briefly: sealed segments until their sync, and small files during replacement.

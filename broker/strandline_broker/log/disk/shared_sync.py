@@ -17,13 +17,12 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.log.disk.changes import attempt
 from strandline_broker.log.disk.files import write_file
 from strandline_broker.log.names import TEMPORARY_SUFFIX
-from strandline_broker.seams.disk import is_out_of_space
+from strandline_broker.seams.disk import Disk, is_out_of_space
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from strandline_broker.log.log import SyncWork
-    from strandline_broker.seams.disk import Disk
 
 logger = logging.getLogger(__name__)
 

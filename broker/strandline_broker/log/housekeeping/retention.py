@@ -54,7 +54,7 @@ from strandline_broker.log.housekeeping.sealing import seal_if_released
 from strandline_broker.log.housekeeping.start_snapshot import prepare_start
 from strandline_broker.log.segments.record_times import is_older, read_hidden_times
 from strandline_broker.log.segments.scan import CorruptBatch
-from strandline_broker.seams.clock import unconfirmed_ms
+from strandline_broker.seams.clock import Clock, unconfirmed_ms
 from strandline_broker.seams.disk import is_out_of_descriptors
 from strandline_protocol.batch import NO_TIMESTAMP
 from strandline_protocol.errors import ErrorCode, KafkaError
@@ -64,7 +64,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.log import Log
     from strandline_broker.log.segments.segment import Segment
-    from strandline_broker.seams.clock import Clock
 
 logger = logging.getLogger(__name__)
 

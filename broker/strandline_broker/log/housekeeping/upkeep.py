@@ -14,7 +14,7 @@ from strandline_broker.log.housekeeping.retention import (
 )
 from strandline_broker.log.producers import MAX_ALL_PRODUCERS, evict_excess_producers
 from strandline_broker.problems import Kind, Problems
-from strandline_broker.seams.clock import unconfirmed_ms
+from strandline_broker.seams.clock import Clock, unconfirmed_ms
 from strandline_protocol.errors import KafkaError
 
 if TYPE_CHECKING:
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.directory.catalog import Catalog
     from strandline_broker.log.log import Log
-    from strandline_broker.seams.clock import Clock
 
 logger = logging.getLogger(__name__)
 _CLOCK_STEP_MS = 1000

@@ -29,6 +29,8 @@ from strandline_broker.log.state.small_files import (
     TIMES,
     TOPIC_ID,
     FileState,
+    Reading,
+    SmallFile,
 )
 
 if TYPE_CHECKING:
@@ -37,7 +39,6 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from strandline_broker.log.log import Log
-    from strandline_broker.log.state.small_files import Reading, SmallFile
 
 logger = logging.getLogger(__name__)
 

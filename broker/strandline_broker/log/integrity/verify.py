@@ -29,7 +29,13 @@ from strandline_broker.log.segments.indexes import NO_TIMESTAMP, IndexEntry, Off
 from strandline_broker.log.state.epochs import LeaderEpochs
 from strandline_broker.log.state.transactions import AbortedTransaction
 from strandline_broker.seams.threads import sharing_gil
-from strandline_protocol.batch import TRANSACTIONAL_FLAG, iter_records, read_end_txn_marker, read_header
+from strandline_protocol.batch import (
+    TRANSACTIONAL_FLAG,
+    BatchHeader,
+    iter_records,
+    read_end_txn_marker,
+    read_header,
+)
 from strandline_protocol.errors import DecodeError, KafkaError
 from strandline_protocol.scanner import VerifyScanner
 
@@ -39,7 +45,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.log import Log
     from strandline_broker.log.segments.segment import Segment
-    from strandline_protocol.batch import BatchHeader
     from strandline_protocol.file_range import ReadableFile
 
 STEP_BYTES: Final = 4 << 20

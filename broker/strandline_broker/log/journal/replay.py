@@ -9,9 +9,10 @@ Everything here blocks and raises DiskError.
 
 import errno
 import struct
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from itertools import groupby
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from crc32c import crc32c
 
@@ -26,12 +27,7 @@ from strandline_broker.log.journal.layout import (
     pages_for,
 )
 from strandline_broker.log.names import LOG_SUFFIX, file_name
-from strandline_broker.seams.disk import DiskError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from strandline_broker.seams.disk import Disk, File
+from strandline_broker.seams.disk import Disk, DiskError, File
 
 _SCAN_BYTES: Final = 256 * PAGE_BYTES
 _INDEX_ROW: Final = struct.Struct("QII")

@@ -29,14 +29,13 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.log.disk.files import ClosedFile
+from strandline_broker.log.disk.files import ClosedFile, FileCache
 from strandline_broker.log.journal.layout import ENTRY_HEADER_BYTES, TokenId, encode_entry_header, token_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.log.disk.changes import FileChanges
-    from strandline_broker.log.disk.files import FileCache
     from strandline_broker.log.journal.ring import Ring
     from strandline_broker.log.segments.segment import Batch, Segment
     from strandline_broker.seams.disk import File

@@ -14,14 +14,13 @@ import logging
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, ClassVar
 
-from strandline_broker.log.disk.files import ClosedFile, write_end
+from strandline_broker.log.disk.files import ClosedFile, FileCache, write_end
 
 if TYPE_CHECKING:
     import struct
     from collections.abc import Iterator, Sequence
 
     from strandline_broker.log.disk.changes import FileChanges
-    from strandline_broker.log.disk.files import FileCache
     from strandline_broker.seams.disk import Disk
 
 logger = logging.getLogger(__name__)

@@ -26,7 +26,7 @@ from strandline_broker.log.batches.inspection import pause
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.segments.scan import CorruptBatch, iter_headers
 from strandline_broker.seams.threads import sharing_gil
-from strandline_protocol.batch import NO_TIMESTAMP, crc_ok, scan_batch
+from strandline_protocol.batch import NO_TIMESTAMP, BatchHeader, crc_ok, scan_batch
 from strandline_protocol.errors import DecodeError
 
 if TYPE_CHECKING:
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from strandline_broker.log.log import Log
     from strandline_broker.log.segments.segment import HiddenTime, Segment
     from strandline_broker.seams.disk import File
-    from strandline_protocol.batch import BatchHeader
 
 logger = logging.getLogger(__name__)
 

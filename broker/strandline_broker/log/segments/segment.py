@@ -32,7 +32,7 @@ from mypy_extensions import mypyc_attr
 
 from strandline_broker.log.disk.changes import FileChanges
 from strandline_broker.log.disk.cold_reads import ColdRead
-from strandline_broker.log.disk.files import ClosedFile, write_file
+from strandline_broker.log.disk.files import ClosedFile, FileCache, write_file
 from strandline_broker.log.names import (
     DELETED_SUFFIX,
     INDEX_SUFFIX,
@@ -60,14 +60,12 @@ from strandline_protocol.batch import (
     crc_ok,
     read_header,
 )
-from strandline_protocol.file_range import FileRange
+from strandline_protocol.file_range import FileRange, ReadableFile
 
 if TYPE_CHECKING:
     from strandline_broker.log.config import LogConfig
-    from strandline_broker.log.disk.files import FileCache
     from strandline_broker.log.integrity.damage import DamagedRange
     from strandline_broker.seams.disk import Buffer, Disk, File
-    from strandline_protocol.file_range import ReadableFile
 
 logger = logging.getLogger(__name__)
 MAX_RELATIVE_OFFSET: Final = (1 << 31) - 1

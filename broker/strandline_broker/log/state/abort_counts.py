@@ -25,7 +25,7 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING
 
-from strandline_broker.log.state.small_files import ABORT_COUNTS, FileState
+from strandline_broker.log.state.small_files import ABORT_COUNTS, FileState, Reading
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from strandline_broker.log.disk.changes import FileChanges
     from strandline_broker.log.segments.segment import Segment
     from strandline_broker.log.state.checkpoints import AbortsBySegment
-    from strandline_broker.log.state.small_files import Reading
     from strandline_broker.seams.disk import Disk
 
 logger = logging.getLogger(__name__)

@@ -31,20 +31,17 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from strandline_broker.log.config import LONG_MAX
-from strandline_broker.log.state.evidence import Bounds
-from strandline_broker.log.state.small_files import GUARDED_RANGES, LOCAL_START, TIER_START
+from strandline_broker.log.state.evidence import Bounds, Decision, Evidence
+from strandline_broker.log.state.small_files import GUARDED_RANGES, LOCAL_START, TIER_START, SmallFile
 from strandline_protocol.errors import ErrorCode, KafkaError
-from strandline_protocol.fetch_tags import NO_GUARD
+from strandline_protocol.fetch_tags import NO_GUARD, DeletionGuard
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.log.disk.changes import FileChanges
     from strandline_broker.log.state.epochs import LeaderEpochs
-    from strandline_broker.log.state.evidence import Decision, Evidence
-    from strandline_broker.log.state.small_files import SmallFile
     from strandline_broker.seams.disk import Disk
-    from strandline_protocol.fetch_tags import DeletionGuard
 
 logger = logging.getLogger(__name__)
 

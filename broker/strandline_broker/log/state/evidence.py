@@ -45,13 +45,13 @@ from strandline_broker.log.state.small_files import (
     TIMES,
     FileState,
     Reading,
+    SmallFile,
 )
 
 if TYPE_CHECKING:
     from strandline_broker.log.state.append_times import StoredTimes
     from strandline_broker.log.state.checkpoints import AbortsBySegment, GuardedRanges
     from strandline_broker.log.state.compaction_history import StoredHistory
-    from strandline_broker.log.state.small_files import SmallFile
     from strandline_broker.seams.disk import Disk
 
 

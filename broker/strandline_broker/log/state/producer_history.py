@@ -36,7 +36,7 @@ from strandline_broker.log.producers import (
 )
 from strandline_broker.log.segments.scan import CorruptBatch
 from strandline_broker.log.state.memory_snapshots import MemorySnapshots
-from strandline_broker.log.state.transactions import DamagedIndex
+from strandline_broker.log.state.transactions import AbortedTransaction, DamagedIndex
 from strandline_broker.seams.threads import sharing_gil
 
 if TYPE_CHECKING:
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.segments.segment import Segment
     from strandline_broker.log.state.snapshot_files import SnapshotFiles
-    from strandline_broker.log.state.transactions import AbortedTransaction
     from strandline_protocol.batch import BatchHeader
 
 logger = logging.getLogger(__name__)

@@ -36,7 +36,7 @@ from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 from mypy_extensions import mypyc_attr
 
 from strandline_broker.log.segments.index_file import IndexFile
-from strandline_broker.seams.disk import DiskError
+from strandline_broker.seams.disk import Buffer, DiskError
 from strandline_protocol.errors import DecodeError
 
 if TYPE_CHECKING:
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.disk.changes import FileChanges
     from strandline_broker.log.disk.files import ClosedFile, FileCache
-    from strandline_broker.seams.disk import Buffer
 
 ALL_SETTLED: Final = (1 << 63) - 1
 """The first unstable offset of a log that has no unsettled transaction."""

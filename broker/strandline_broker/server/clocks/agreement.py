@@ -22,12 +22,10 @@ A broker that is the only voter trusts its own clock. Otherwise these rules appl
   renewal of another broker's Lease, or else from the time that the broker trusted as the only voter.
 """
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Collection
+from typing import Final, NamedTuple
 
 from strandline_cluster.reports.clock_skew import MAX_SKEW_MS
-
-if TYPE_CHECKING:
-    from collections.abc import Collection
 
 MAX_CLOCKS: Final = 5
 """A broker compares at most this many clocks, including its own, so the cost does not grow with the cluster."""

@@ -12,9 +12,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.net.peers import PeerError
-from strandline_broker.problems import Kind
-from strandline_broker.seams.clock import MAX_DEVIATION_MS
+from strandline_broker.net.peers import PeerConnection, PeerError
+from strandline_broker.problems import Kind, Problems
+from strandline_broker.seams.clock import MAX_DEVIATION_MS, AgreedClock
 from strandline_broker.server.clocks.agreement import (
     MAX_CLOCKS,
     AgreedTime,
@@ -35,9 +35,6 @@ from strandline_protocol.primitives import INT32, INT64
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from strandline_broker.net.peers import PeerConnection
-    from strandline_broker.problems import Problems
-    from strandline_broker.seams.clock import AgreedClock
     from strandline_cluster.views.view import ClusterView
 
 logger = logging.getLogger(__name__)

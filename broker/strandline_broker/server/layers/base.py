@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.problems import Problems
 from strandline_broker.rollback.guarded_store import GuardedStore
-from strandline_broker.seams.clock import AgreedClock
+from strandline_broker.seams.clock import AgreedClock, Clock
 from strandline_broker.tasks import DiskThreads, Tasks
 from strandline_cluster.views.view import ClusterView
 
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.config.broker import BrokerConfig
-    from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
     from strandline_broker.seams.network import Network
     from strandline_broker.seams.threads import Threads

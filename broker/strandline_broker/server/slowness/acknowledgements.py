@@ -13,18 +13,15 @@ from collections import Counter, deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.problems import Kind
-from strandline_broker.replica.write_waits import SLOW_WRITE_S
-from strandline_broker.server.slowness.vitals import SLOW_S
+from strandline_broker.problems import Kind, Problems
+from strandline_broker.replica.write_waits import SLOW_WRITE_S, WriteWaits
+from strandline_broker.server.slowness.vitals import SLOW_S, Vitals
 from strandline_cluster.model.slow_peers import SlowCause
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from strandline_broker.problems import Problems
     from strandline_broker.replica.partition import Partition
-    from strandline_broker.replica.write_waits import WriteWaits
-    from strandline_broker.server.slowness.vitals import Vitals
 
 WINDOW_S: Final = 10.0
 _SLOW_SHARE: Final = 0.1

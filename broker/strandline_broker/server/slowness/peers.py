@@ -20,13 +20,11 @@ CPU time measures whether a peer is overloaded, because busy time would excuse a
 
 import math
 from collections import Counter, deque
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 from strandline_broker.server.slowness.vitals import RECENT_TICKS, SLOW_S, Vitals, Work
 from strandline_cluster.model.slow_peers import SlowCause
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _NORM_FACTOR: Final = 5.0
 _SLOW_SECONDS: Final = 6

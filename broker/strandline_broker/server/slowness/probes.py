@@ -9,7 +9,7 @@ import logging
 import struct
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.net.peers import PeerError
+from strandline_broker.net.peers import PeerConnection, PeerError
 from strandline_broker.server.slowness.vitals import Vitals, Work
 from strandline_protocol.apis import PROBE_KEY
 from strandline_protocol.errors import DecodeError
@@ -18,7 +18,6 @@ from strandline_protocol.primitives import INT32
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from strandline_broker.net.peers import PeerConnection
     from strandline_broker.server.slowness.peers import PeerHistory
 
 logger = logging.getLogger(__name__)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.replica.isr_keeper import live_brokers
 from strandline_cluster.model import ReplicaRef
 from strandline_cluster.partitions.demotions import demoted_id
-from strandline_cluster.partitions.transitions import is_kept_out
+from strandline_cluster.partitions.transitions import Live, is_kept_out
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
     from strandline_cluster.model.slow_peers import SlowPeer
-    from strandline_cluster.partitions.transitions import Live
     from strandline_cluster.views.cache import ClusterCache
 
 MAX_WAIT_S: Final = 5.0

@@ -17,7 +17,7 @@ from strandline_broker.server.slowness.headroom_meter import HeadroomMeter
 from strandline_broker.server.slowness.peers import PeerHistory, Recent, judge
 from strandline_broker.server.slowness.probes import Prober, decode_sender, encode_response
 from strandline_broker.server.slowness.roles import SlowRoles
-from strandline_broker.server.slowness.vitals import RECENT_TICKS, SLOW_S, Vitals
+from strandline_broker.server.slowness.vitals import RECENT_TICKS, SLOW_S, Vitals, VolumeTimer, WorkMeter
 from strandline_cluster.model import BrokerPhase
 from strandline_cluster.model.slow_peers import SlowPeer
 from strandline_cluster.views.lazy_partitions import may_list
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.loop_time import LoopTime
     from strandline_broker.server.loop_delay import LoopDelay
-    from strandline_broker.server.slowness.vitals import VolumeTimer, WorkMeter
     from strandline_cluster.views.view import ClusterView
     from strandline_protocol.apis import RequestHeader
 

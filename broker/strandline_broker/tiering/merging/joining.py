@@ -18,10 +18,10 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.log.segments.record_times import newest_record_ms
-from strandline_broker.log.state.transactions import decode_aborted, encode_aborted
+from strandline_broker.log.state.transactions import AbortedTransaction, decode_aborted, encode_aborted
 from strandline_broker.seams.threads import sharing_gil
 from strandline_broker.tiering.batch_check import BatchCheck
-from strandline_protocol.batch import iter_batches
+from strandline_protocol.batch import BatchHeader, iter_batches
 from strandline_protocol.errors import DecodeError
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.manifest import Entry
@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from strandline_broker.log.housekeeping.fragmentation import Windows
-    from strandline_broker.log.state.transactions import AbortedTransaction
-    from strandline_protocol.batch import BatchHeader
     from strandline_tiered.formats.keys import PartitionKeys
     from strandline_tiered.formats.segment_object import Companions
 

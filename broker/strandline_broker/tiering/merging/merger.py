@@ -22,31 +22,26 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.log.housekeeping.fragmentation import windows_of
+from strandline_broker.log.housekeeping.fragmentation import Windows, windows_of
 from strandline_broker.problems import Kind
 from strandline_broker.replica.remote import RemoteError
-from strandline_broker.tiering.merging.joining import MergedObject
-from strandline_broker.tiering.merging.runs import RunRules, due_runs
+from strandline_broker.tiering.merging.joining import MergedObject, MergeInput
+from strandline_broker.tiering.merging.runs import Run, RunRules, due_runs
 from strandline_broker.tiering.repair import obsolete_names
 from strandline_cluster.network.backoff import Backoff
 from strandline_tiered.formats.envelope import FormatError
-from strandline_tiered.formats.manifest import Entry, PageRef, find_in
-from strandline_tiered.protocol.messages import Failed, RepairDue, Repaired, ScrubDue
+from strandline_tiered.formats.manifest import Entry, PageRef, Part, find_in
+from strandline_tiered.protocol.messages import Event, Failed, Repair, RepairDue, Repaired, ScrubDue
 from strandline_tiered.protocol.rebuild import store_page
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStoreError
 
 if TYPE_CHECKING:
     import random
 
-    from strandline_broker.log.housekeeping.fragmentation import Windows
     from strandline_broker.tiering.archiver_interface import ArchiverInterface
-    from strandline_broker.tiering.merging.joining import MergeInput
-    from strandline_broker.tiering.merging.runs import Run
     from strandline_broker.tiering.merging.transfers import MergeTransfers
     from strandline_broker.tiering.scrub import BucketScrub
     from strandline_tiered.formats.keys import Name
-    from strandline_tiered.formats.manifest import Part
-    from strandline_tiered.protocol.messages import Event, Repair
 
 logger = logging.getLogger(__name__)
 

@@ -14,15 +14,13 @@ The last entry stays, because new replicas and aligning leaders read it.
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.log.housekeeping.fragmentation import small_below_bytes
-from strandline_tiered.formats.manifest import Entry
+from strandline_broker.log.housekeeping.fragmentation import Windows, small_below_bytes
+from strandline_tiered.formats.manifest import Entry, PageRef, Part
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from strandline_broker.log.config import LogConfig
-    from strandline_broker.log.housekeeping.fragmentation import Windows
-    from strandline_tiered.formats.manifest import PageRef, Part
 
 MAX_RUN_ENTRIES: Final = 512
 MAX_RUN_BYTES: Final = 8 << 20

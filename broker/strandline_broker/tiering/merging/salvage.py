@@ -36,12 +36,12 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.housekeeping.fragmentation import Windows
 from strandline_broker.tiering.merging.chains import Chain, chains_within
-from strandline_broker.tiering.merging.joining import MergedObject
+from strandline_broker.tiering.merging.joining import MergedObject, MergeInput
 from strandline_broker.tiering.merging.runs import MAX_RUN_BYTES
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.epochs import epoch_at
-from strandline_tiered.formats.keys import SegmentName
-from strandline_tiered.formats.manifest import Entry, PageRef
+from strandline_tiered.formats.keys import Name, SegmentName
+from strandline_tiered.formats.manifest import Entry, Manifest, PageRef, Part
 from strandline_tiered.protocol.rebuild import entries_from_footers, list_segments
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStoreError
 
@@ -49,10 +49,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
 
     from strandline_broker.tiering.archiver_interface import ArchiverInterface
-    from strandline_broker.tiering.merging.joining import MergeInput
     from strandline_broker.tiering.merging.transfers import MergeTransfers
-    from strandline_tiered.formats.keys import Name
-    from strandline_tiered.formats.manifest import Manifest, Part
 
 logger = logging.getLogger(__name__)
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.tiering.merging.joining import parse_input
+from strandline_broker.tiering.merging.joining import MergedObject, MergeInput, parse_input
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.stores.object_store import CorruptResponse
 
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from concurrent.futures import Executor
 
     from strandline_broker.tiering.bucket_log import BucketLog
-    from strandline_broker.tiering.merging.joining import MergedObject, MergeInput
     from strandline_broker.tiering.pacing import BucketPacer
     from strandline_broker.tiering.uploader import SegmentUploader
     from strandline_tiered.formats.keys import PartitionKeys
