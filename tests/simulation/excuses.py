@@ -98,7 +98,7 @@ class Excuse(Enum):
     )
     RETRIABLE_ERROR = Terms(
         "A fetch gets an error about stale metadata. A write, an offset lookup or a share request gets a "
-        "retriable error.",
+        "retriable error. So does an offset commit in the topic that the schedule deletes.",
         "Kafka's retriable errors",
         can_hide_loss=False,
     )
@@ -236,10 +236,10 @@ class Excuse(Enum):
     )
     DEAD_LETTER_DROPPED = Terms(
         "A rejected record has no dead letter if a reset, the record's truncation or the topic's purge followed "
-        "its delivery.",
+        "its delivery, or if it was rejected after its lock had expired and has left the log since.",
         "[dead letters](../../docs/guides/share-groups.md#dead-letters)",
         can_hide_loss=True,
-        mutants=("letters-dropped-after-a-reset",),
+        mutants=("letters-dropped-after-a-reset", "archived-without-letter"),
     )
     POSTPONED_UPLOAD = Terms(
         "An upload misses its deadline during an election, an open transaction or a backoff.",
@@ -407,7 +407,7 @@ class Excuse(Enum):
     )
     UNCOVERED_PARTITION = Terms(
         "A restore to a point splits a transaction in a topic whose uploads were off during that point "
-        "or its tails. Without tails, it may also do so in a partition that its report names.",
+        "or its tails. Without tails, it may also do so in a topic that its report names.",
         "partitions that a [point does not cover](../../docs/design/backup.md#restore-points)",
         can_hide_loss=True,
         mutants=("pause-uncovers-another-topic",),

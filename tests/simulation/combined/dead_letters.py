@@ -106,14 +106,13 @@ def check_letters(
             continue
         write, found = history.writes[delivery.id], payloads[_address(delivery.log, delivery.offset)]
         may_be_purged = delivery.log[0] in group.first_deleted_at and delivery.log not in remaining_logs
+        is_late = delivery.confirmed_at >= delivery.acquired_at + LOCK_S
         if (write.key, write.value) in found:
             continue
         if found:
             group.excuse(Excuse.DEAD_LETTER_WITHOUT_PAYLOAD)
-        elif may_be_purged or group.may_have_dropped(delivery):
+        elif may_be_purged or is_late or group.may_have_dropped(delivery):
             group.excuse(Excuse.DEAD_LETTER_DROPPED)
-        elif delivery.confirmed_at >= delivery.acquired_at + LOCK_S:
-            group.excuse(Excuse.LATE_ACKNOWLEDGEMENT)
         else:
             yield "missing dead letter", f"{delivery} was rejected"
 

@@ -225,6 +225,7 @@ class Member:
         for topic in response.topics:
             for row in topic.partitions:
                 if topic.name in labels and row.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                    client.journal.excuse(Excuse.RETRIABLE_ERROR)
                     continue
                 self._check(row.error_code)
                 partition, now = (topic.name, row.partition_index), client.loop.time()

@@ -237,9 +237,12 @@ class LostCluster:
             if name[0] not in opted_out and (self._has_tails or not _is_reported_uncovered(restored, name))
         }
         findings = list(check_whole(self._journal, self._history, consistent))
-        if not findings and any(check_whole(self._journal, self._history, restored.logs)):
+        if findings:
+            return findings
+        in_all_logs = list(check_whole(self._journal, self._history, restored.logs))
+        if any(rule == NOT_WHOLE for rule, _ in in_all_logs):
             self._journal.excuse(Excuse.UNCOVERED_PARTITION)
-        return findings
+        return [(rule, text) for rule, text in in_all_logs if rule != NOT_WHOLE]
 
     # -- the records of all tails --
 
@@ -256,12 +259,19 @@ class LostCluster:
                 continue
             if name not in restored.logs and self._may_come_back_deleted(name[0], tail):
                 self._journal.excuse(Excuse.TOPIC_OUTSIDE_TAILS)
-            elif name not in restored.logs and name[0] not in self.described_topics.values():
+            elif name not in restored.logs and self._is_undescribed(name[0]):
                 self._journal.excuse(Excuse.MISSING_TOPIC_MANIFEST)
             elif missing[0].offset >= self._uploaded_ends.get(name, 0) and self._is_dropped(name, tail):
                 self._journal.excuse(Excuse.TOPIC_OUTSIDE_TAILS)
             else:
                 yield from ((TAIL_RECORD_LOST, str(record)) for record in missing)
+
+    def _is_undescribed(self, label: str) -> bool:
+        """Return whether a topic that the schedule deletes and recreates has never had a topic manifest."""
+        return (
+            partition_of((label, 0))[0] in self._journal.deletable
+            and label not in self.described_topics.values()
+        )
 
     def _may_come_back_deleted(self, label: str, tail: PointName) -> bool:
         """Return whether a topic was deleted after a tail, or the bucket does not show its earlier undelete yet."""
@@ -281,7 +291,9 @@ class LostCluster:
         for point in sorted(self._covered_logs, reverse=True):
             if point < tail or log in self._covered_logs[point]:
                 return False
-            if log[0] in self._history.seen_opted_out[point] | self._history.seen_deleted[point]:
+            # A view also lacks a topic that it has not learned of yet.
+            was_deleted = log[0] in self._deleted_until and log[0] in self._history.seen_deleted[point]
+            if was_deleted or log[0] in self._history.seen_opted_out[point]:
                 return True
         return False
 
