@@ -750,7 +750,9 @@ class _Loader:
         has_failed = self.evidence.last_run.in_memory is not None
         has_changes = report.truncated_bytes or report.end_offset > report.recovery_point
         if self.dirty and (needs_indexes or has_failed or has_changes):
-            _rewrite_size(self.disk, self.segments[-1].path)
+            # If a crash left the extra byte after a damaged batch, that batch would look torn.
+            if not self.segments[-1].damage:
+                _rewrite_size(self.disk, self.segments[-1].path)
             for path, start, end in self.unproven:
                 _rewrite_range(self.disk, path, start, end)
             for file in self.dirty:

@@ -4,7 +4,7 @@ Taking a point has these steps (docs/design/backup.md#restore-points):
 
 1. Load the previous point from the bucket.
 2. Turn on *protection* in an annotation on ClusterState. Brokers then delete no object that the newest point needs.
-3. Run an `PointAttempt`, in which each partition leader uploads its part of the point.
+3. Run a `PointAttempt`, in which each partition leader uploads its part of the point.
 4. Copy from the old tails what only they have (`assembly`).
 5. Store the point, *announce* it in the annotation, and delete older points and tails.
 """
