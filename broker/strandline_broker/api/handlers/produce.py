@@ -6,8 +6,8 @@ A request for a partition that this broker is about to lead waits until it does.
 is rejected with POLICY_VIOLATION, and a producer id of 2^62 or more, which only mirrors use, with INVALID_RECORD.
 `max.decompressed.message.bytes` applies only here, so lowering it cannot stop compaction or lookups. If a producer sets
 the LogAppendTime flag, the largest timestamp still comes from the records; Kafka keeps the one in the header.
-- If a new producer's first batch is rejected, its later batches get NOT_LEADER_OR_FOLLOWER until that one is stored or the
-  producer has not retried it for 5 s, because its retries would otherwise fail permanently.
+If a new producer's first batch is rejected, its later batches get NOT_LEADER_OR_FOLLOWER until that one is stored or the
+producer has not retried it for 5 s, because its retries would otherwise fail permanently.
 - An unreadable batch gets INVALID_RECORD or UNSUPPORTED_COMPRESSION_TYPE where Kafka fails with UNKNOWN_SERVER_ERROR,
   because the fault is the producer's.
 - Wrong offset deltas are rejected in every codec, because consumers would skip or repeat records.
