@@ -105,6 +105,8 @@ CONFLUENT_SHARE: Final = replace(
     name="confluent-kafka-share",
     tests=("tests/integration/share_consumer", "tests/integration/share_consumer_sasl"),
     requirements=(*CONFLUENT.requirements, "googleapis-common-protos"),
+    # With 2.17.0, closing a share consumer that a quota has throttled never returns, and the suite stops there.
+    version="2.15.0",
     reference=None,
 )
 
