@@ -134,6 +134,9 @@ async def test_the_only_copy_gives_up_within_seconds_unless_it_is_repaired(tmp_p
             await asyncio.sleep(5)
             assert losses(three) == ["records 0 to 0"]
             assert not waits(broker)
+            # The retry of the first batch was rejected, so the second waits until the producer has given that up.
+            assert (await send(three, SECOND, 1)).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+            await asyncio.sleep(5.1)
         assert (await send(three, SECOND, 1)).base_offset == 2
 
 
